@@ -49,7 +49,7 @@ impl IdleSlots {
         self.len -= 1;
     }
 
-    /// Least recently used first.
+    /// The idle slots, least recently used first.
     pub(super) fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         let after = move |slot: u16| Some(self.next[usize::from(slot)]).filter(|&next| next != self.anchor());
         std::iter::successors(after(self.anchor()), move |&slot| after(slot))

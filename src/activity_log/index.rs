@@ -1,13 +1,14 @@
-//! The slot of an extent, which each write asks for three times.
+//! A hash index from extent to slot. Each write looks it up three times.
 //!
-//! Extents are spread by their low bits over more buckets than there are slots, so most buckets have one entry or none; the worst
-//! stride over 15 TiB puts about two thousand into one. Memory follows the slots, not the size of the volume.
+//! The low bits of the extent select one of at least as many buckets as slots, so most buckets have at most one entry.
+//! The worst stride over 15 TiB puts about two thousand into one. Memory use depends on the slot count, not on the
+//! volume size.
 
 use crate::model::units::ExtentIndex;
 
 #[derive(Clone, Debug)]
 pub(super) struct SlotIndex {
-    /// As many as a power of two.
+    /// The number of buckets is a power of two.
     buckets: Vec<Vec<(ExtentIndex, u16)>>,
     len: usize,
 }

@@ -1,7 +1,7 @@
-//! Which extents may differ between disk and peer after a crash.
+//! The activity log: tracks the extents that may differ between the local disk and the peer after a crash.
 //!
-//! Before the first write into a cold extent, a record naming it reaches stable storage; after a crash only the extents
-//! named by the surviving records are resynchronised. A larger set: rarer records, longer resync.
+//! Before the first write to a cold extent, a record that lists it must be durable. After a crash only the listed
+//! extents are resynced. More slots mean fewer records but a longer resync.
 //!
 //! ```text
 //! begin ──► Hot: every extent is in a committed slot; they are pinned until complete
@@ -10,16 +10,15 @@
 //!                         └── record_failed ◄────────────────┴──► record_written: admitted (pinned)
 //! ```
 //!
-//! Ask [`ActivityLog::next_record`] after each `Queued`, `complete`, `record_written` and `cancel`.
+//! Call [`ActivityLog::next_record`] after each `Queued`, `complete`, `record_written` and `cancel`.
 //!
-//! Requests are admitted in order, except that one that is wholly hot does not wait behind one that needs a record. So that
-//! hot requests cannot keep every slot pinned against a waiting one, they may pass it [`BYPASS_MAX`] times once it found no
-//! slot to evict.
+//! Requests are admitted in order, except that one with only hot extents does not wait behind one that needs a record.
+//! To prevent starvation, at most [`BYPASS_MAX`] hot requests may overtake a request that found no slot to evict.
 //!
-//! Invariants: a write is begun only in a hot extent (while recording); an extent leaves the set only when no request is
-//! in it; an extent has one slot; at most one record is being written.
+//! Invariants: while recording, a write begins only in a hot extent; an extent is evicted only when no request is in
+//! it; an extent has one slot; at most one record is being written.
 //!
-//! Not here: the record's bytes (`metadata::activity_record`), when to write (the caller performs the action).
+//! `metadata::activity_record` encodes the records, and the caller writes them.
 
 mod idle;
 mod index;
@@ -45,32 +44,32 @@ pub const SLOTS_MAX: u16 = 65534;
 /// drains meanwhile, small enough that the wait stays within some tens of milliseconds.
 pub const BYPASS_MAX: u32 = 256;
 
-/// The answer to [`ActivityLog::begin`].
+/// The result of [`ActivityLog::begin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
     /// Every extent is pinned; the write may go to disk and peers now.
     Hot,
-    /// The token waits for a record; it will be named in a later `admitted`.
+    /// The request waits for a record. Its token will appear in a later `admitted` list.
     Queued,
 }
 
 /// Whether extents need records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// The rule.
+    /// The normal mode: a write to a cold extent needs a record first.
     #[default]
     Recording,
-    /// No record is needed: all bits are set anyway, or the operator chose a full resync after a crash. Extents are
-    /// still pinned, because records must name them once they are on again.
+    /// No records are written: all bitmap bits are set anyway, or the operator chose a full resync after a crash.
+    /// Extents are still pinned, because records must list them when recording resumes.
     Disabled,
 }
 
-/// What happened so far.
+/// Activity log statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Records that were written.
     pub records: u64,
-    /// Slot changes in them.
+    /// Slot changes in those records.
     pub updates: u64,
     /// Requests that were hot at once.
     pub hits: u64,
@@ -96,17 +95,18 @@ struct Starving {
 #[derive(Clone, Debug)]
 pub struct ActivityLog {
     mode: Mode,
-    /// What each slot holds, as the last durable record has it.
+    /// The extent in each slot, according to the last durable record.
     slots: Vec<Option<ExtentIndex>>,
-    /// Where each usable extent is; an extent that a planned record evicts is no longer here.
+    /// The slot of each hot extent. Excludes extents that the planned record evicts.
     slot_of: SlotIndex,
     /// Requests in flight per slot.
     pins: Vec<u32>,
-    /// The same per extent without a slot: begun while records were off. Records must name them once they are on again.
+    /// Requests in flight per extent that has no slot, begun while recording was off. Records must list these extents
+    /// when it resumes.
     strays: BTreeMap<ExtentIndex, u32>,
-    /// Committed slots whose extent nobody pins.
+    /// Committed slots whose extent is not pinned.
     idle: IdleSlots,
-    /// Empty slots, the next to use last.
+    /// Empty slots; the last one is used next.
     free: Vec<u16>,
     waiting: VecDeque<Waiting>,
     /// The record being written.
@@ -143,7 +143,8 @@ impl ActivityLog {
         }
     }
 
-    /// A write that touches the extents `first..=last` (at most [`UPDATES_MAX`]) wants to begin.
+    /// Requests admission for a write to the extents `first..=last` (at most [`UPDATES_MAX`]). Pins them if all are
+    /// hot, otherwise queues `token`.
     pub fn begin(&mut self, token: u64, first: ExtentIndex, last: ExtentIndex) -> Begin {
         assert!(first <= last && (last.0 - first.0) < UPDATES_MAX as u32, "one record can name a request's extents");
         if self.may_pass() && self.is_admissible(first, last) {
@@ -157,7 +158,7 @@ impl ActivityLog {
         Begin::Queued
     }
 
-    /// A begun write has ended: durable here and settled with every peer.
+    /// Unpins the extents of a write that is durable locally and settled with every peer.
     pub fn complete(&mut self, first: ExtentIndex, last: ExtentIndex) {
         for extent in extents(first, last) {
             let slot = self.slot_of.get(extent);
@@ -171,15 +172,15 @@ impl ActivityLog {
         }
     }
 
-    /// Gives up a waiting request; false if none waits under this token.
+    /// Removes a queued request. Returns false if none has this token.
     pub fn cancel(&mut self, token: u64) -> bool {
         let position = self.waiting.iter().position(|waiting| waiting.token == token);
         self.starving.take_if(|starving| starving.token == token);
         position.and_then(|position| self.waiting.remove(position)).is_some()
     }
 
-    /// Switches records off or on. Requests that wait stay queued (records go on for them); to let them on at once, call
-    /// [`Self::admit_waiting`].
+    /// Switches recording off or on. Queued requests stay queued and still get records; call [`Self::admit_waiting`] to
+    /// admit them at once.
     pub fn set_mode(&mut self, mode: Mode) {
         self.mode = mode;
     }
@@ -218,8 +219,8 @@ impl ActivityLog {
         self.named_extents().filter(|extent| self.slot_of.contains(*extent))
     }
 
-    /// The extents that the last durable record names. A record is preceded by a flush, so these are all that may have been
-    /// written since the last one that succeeded, also if some are about to leave.
+    /// The extents listed as of the last durable record, including those about to be evicted. A flush precedes each
+    /// record, so only these can have been written since the last successful flush.
     pub fn named_extents(&self) -> impl Iterator<Item = ExtentIndex> + '_ {
         self.slots.iter().flatten().copied()
     }
@@ -230,14 +231,14 @@ impl ActivityLog {
         self.slot_of.len() - self.idle.len() + self.strays.len()
     }
 
-    /// What happened so far.
+    /// The statistics so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// Whether every extent with a write in flight is named by a durable record. After records were switched on again,
-    /// the caller must keep treating the volume as all out of sync until this holds.
+    /// Whether a durable record lists every extent with a write in flight. After recording resumes, the caller must
+    /// treat the whole volume as out of sync until this is true.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.strays.is_empty()

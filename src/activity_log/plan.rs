@@ -1,16 +1,17 @@
-//! Records: who gets a slot next, what is evicted for it, and what becomes of it all when the record is durable.
+//! Plans activity log records: which extents get slots, which are evicted, and what changes once a record is durable.
 
 use std::collections::BTreeSet;
 
 use super::{ActivityLog, Mode, Starving, extents};
 use crate::model::units::ExtentIndex;
 
-/// Slot changes in one record.
+/// The maximum number of slot changes in one record.
 pub const UPDATES_MAX: usize = 64;
-/// Slots whose content one record repeats, so that a ring that wrapped still holds every slot.
+/// The maximum number of context slots in one record. Each record repeats a window of slots, so that a wrapped ring
+/// still describes every slot.
 pub const CONTEXT_MAX: u16 = 919;
 
-/// One record to be written, with flush before it and to stable storage.
+/// An activity log record to write. The caller must flush before it, and make it durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The record's number; its place in the ring follows from it.
@@ -21,16 +22,16 @@ pub struct Plan {
     pub slots: u16,
     /// The first slot of the context.
     pub context_start: u16,
-    /// What the slots from there on held before this record's updates.
+    /// The contents of the slots from `context_start`, before this record's updates.
     pub context: Vec<Option<ExtentIndex>>,
-    /// Extents that lose their slot. Their bitmap pages, of all slots, must be durable before this record is written:
-    /// nothing else remembers what was written there.
+    /// Extents that lose their slot. Their bitmap pages, for all peers, must be durable before this record is written,
+    /// because nothing else then records the writes to them.
     pub evicted: Vec<ExtentIndex>,
 }
 
 impl ActivityLog {
-    /// The next record to write, if one is due: `None` while one is being written, when nobody waits for one, and when
-    /// no slot can be had for the first who waits.
+    /// Plans the next record. `None` if one is being written, none is needed, or no slot is available for the first
+    /// queued request.
     pub fn next_record(&mut self) -> Option<Plan> {
         if self.is_content() || self.plan.is_some() {
             return None;
@@ -53,7 +54,7 @@ impl ActivityLog {
         Some(plan)
     }
 
-    /// Nobody waits for a record.
+    /// Whether no request or pinned extent needs a record.
     #[must_use]
     pub fn is_content(&self) -> bool {
         self.waiting.is_empty() && self.strays.is_empty() && self.starving.is_none()
@@ -65,8 +66,8 @@ impl ActivityLog {
         self.plan.is_some()
     }
 
-    /// The planned record is durable: its extents are hot. Requests that may begin now are pinned and their tokens
-    /// appended to `admitted`, in order.
+    /// Reports that the planned record is durable, which makes its extents hot. Pins the requests that may now begin,
+    /// and appends their tokens to `admitted` in order.
     pub fn record_written(&mut self, admitted: &mut Vec<u64>) {
         let plan = self.plan.take().expect("a record was being written");
         self.counters.records += 1;
@@ -87,9 +88,9 @@ impl ActivityLog {
         self.admit_waiting(admitted);
     }
 
-    /// The planned record could not be written. Whether it reached the disk is not known, so neither the evicted extents
-    /// nor the new ones are hot; its slots are empty, which is safe with either content. The next record takes the same
-    /// number and thereby the same place, so that the ring never holds two damaged blocks.
+    /// Reports that writing the planned record failed. It may or may not be on disk, so its slots become empty and
+    /// neither the evicted nor the new extents are hot, which is safe in both cases. The next record reuses its number
+    /// and position, so the ring never has two damaged blocks.
     pub fn record_failed(&mut self) {
         let plan = self.plan.take().expect("a record was being written");
         for &(slot, _) in plan.updates.iter().rev() {
@@ -98,8 +99,8 @@ impl ActivityLog {
         }
     }
 
-    /// Which extents the next record should name, in order, and all extents (these and hot ones) of the requests it
-    /// serves, which therefore must stay.
+    /// Chooses the extents to add in the next record, in order. Also returns all extents of the requests that it
+    /// serves, which must not be evicted.
     fn pick(&mut self) -> (Vec<ExtentIndex>, BTreeSet<ExtentIndex>) {
         let (mut wanted, mut kept) = (Vec::new(), BTreeSet::new());
         if self.mode == Mode::Recording {

@@ -1,4 +1,4 @@
-//! Short stories: one fact each.
+//! Unit tests of the activity log.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn one(extent: u32) -> Range {
     (ExtentIndex(extent), ExtentIndex(extent))
 }
 
-/// Begins, and carries records through until the request runs.
+/// Begins a request, and completes the record that it needs, if any.
 fn run(log: &mut ActivityLog, token: u64, range: Range) {
     let mut admitted = Vec::new();
     if log.begin(token, range.0, range.1) == Begin::Queued {

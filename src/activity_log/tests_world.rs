@@ -1,10 +1,10 @@
-//! A log driven at random beside a ring of records that is replayed after every step.
+//! Randomized test of the activity log, which replays a model of the on-disk ring after every step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::*;
 
-/// A small generator (SplitMix64), so that a failing seed is a story that can be told again.
+/// A seeded generator (SplitMix64), so that failures are reproducible.
 struct Random(u64);
 
 impl Random {
@@ -17,7 +17,7 @@ impl Random {
     }
 }
 
-/// The ring on disk: a block is a whole record, or nothing that counts.
+/// A model of the on-disk ring. Each block is a complete record or invalid.
 #[derive(Clone)]
 struct Ring(Vec<Option<Plan>>);
 
@@ -32,7 +32,7 @@ impl Ring {
         ring
     }
 
-    /// What a recovery finds hot: from the oldest record to the youngest, context first, then updates.
+    /// The extents that recovery finds: applies records from oldest to newest, context first, then updates.
     fn replay(&self) -> BTreeSet<ExtentIndex> {
         let mut records: Vec<&Plan> = self.0.iter().flatten().collect();
         let Some(reference) = records.first().map(|record| record.number) else { return BTreeSet::new() };
@@ -54,7 +54,7 @@ fn overlap(one: Range, other: Range) -> bool {
     one.0 <= other.1 && other.0 <= one.1
 }
 
-/// The log and everything about it that is obvious.
+/// The log under test, with a simple model of its requests and its ring.
 struct World {
     log: ActivityLog,
     ring: Ring,
@@ -163,7 +163,8 @@ impl World {
         }
     }
 
-    /// Whatever a crash leaves of the record being written, recovery names every extent in which a write runs.
+    /// Checks that recovery finds every extent with a write in flight, whatever a crash leaves of the record being
+    /// written.
     fn check(&self) {
         self.log.check();
         let pinned: BTreeSet<ExtentIndex> = self.running.iter().flat_map(|&range| extents(range.0, range.1)).collect();
@@ -178,7 +179,7 @@ impl World {
         }
     }
 
-    /// With disks that work and writes that end, everybody who waits is served.
+    /// Checks that every queued request is eventually admitted if records and writes complete.
     fn drain(&mut self) {
         for _ in 0..10_000 {
             if self.waiting.is_empty() && self.running.is_empty() && self.writing.is_none() {

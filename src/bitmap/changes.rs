@@ -1,20 +1,20 @@
-//! What may have changed on a disk since some moment: one bit for 64 KiB, in pages that exist only where one is set.
+//! Changed-block tracking since a checkpoint: one bit per 64 KiB, in pages that are allocated on demand.
 //!
-//! Invariants: a bit is never cleared; all that lies beyond the smallest size that the volume has had counts as changed.
+//! Invariants: a bit is never cleared; everything beyond the smallest size that the volume has had counts as changed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What a bit stands for: QEMU's default, and a cluster of qcow2.
+/// The bytes covered by one bit: QEMU's default granularity, and the qcow2 cluster size.
 pub const GRANULE_BYTES: u64 = 64 << 10;
 
-/// The bits of 2 GiB, the lowest bit of the first byte first.
+/// A page of bits, covering 2 GiB. The lowest bit of the first byte comes first.
 pub type Page = [u8; 4096];
 
 const PAGE_BITS: u64 = 8 * size_of::<Page>() as u64;
 
-/// A set of granules. A clone shares the pages until either changes.
+/// The set of changed 64 KiB granules. Clones share pages copy-on-write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
     known_bytes: u64,
@@ -22,7 +22,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// None, of a volume of that size.
+    /// Creates an empty set for a volume of `known_bytes`.
     #[must_use]
     pub fn new(known_bytes: u64) -> Self {
         Self { known_bytes, pages: BTreeMap::new() }
@@ -34,7 +34,7 @@ impl Changes {
         self.known_bytes
     }
 
-    /// The volume has, or has had, that size.
+    /// Records that the volume has had the size `bytes`. Everything beyond it counts as changed.
     pub fn limit(&mut self, bytes: u64) {
         self.known_bytes = self.known_bytes.min(bytes);
     }
@@ -46,19 +46,19 @@ impl Changes {
         }
     }
 
-    /// Adds those of another set's page. One beyond the volume takes no memory.
+    /// Merges page `number` of another set into this one. A page beyond the volume is ignored.
     pub fn merge(&mut self, number: u64, page: &Page) {
         if number < self.known_bytes.div_ceil(PAGE_BITS * GRANULE_BYTES) {
             self.page_mut(number).iter_mut().zip(page).for_each(|(own, other)| *own |= other);
         }
     }
 
-    /// The pages that there are from that number on.
+    /// The allocated pages with numbers from `from` on.
     pub fn pages(&self, from: u64) -> impl Iterator<Item = (u64, &Page)> {
         self.pages.range(from..).map(|(number, page)| (*number, &**page))
     }
 
-    /// The changed parts of a range of bytes, in order, each as long as it can be.
+    /// The maximal changed ranges within `bytes`, in order.
     pub fn within(&self, bytes: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let Range { start: mut at, end } = bytes;
         let known = end.min(self.known_bytes);
@@ -76,7 +76,7 @@ impl Changes {
         self.within(bytes.clone()).next() == Some(bytes)
     }
 
-    /// The first byte of a range whose bit is as wanted; else one that is not before its end.
+    /// The offset of the first byte in `bytes` whose bit equals `wanted`, or at least `bytes.end` if there is none.
     fn next(&self, bytes: Range<u64>, wanted: bool) -> u64 {
         let mut granule = bytes.start / GRANULE_BYTES;
         while granule * GRANULE_BYTES < bytes.end {
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// In halves of granules, around the end of a page.
+        /// Positions are in half granules, around a page boundary.
         #[test]
         fn what_was_marked_or_is_not_known_has_changed(
             marks in vec((0..400u64, 1..150u64), 0..4), known in 0..500u64, from in 0..400u64, count in 1..400u64,

@@ -1,6 +1,6 @@
 //! Which pages of the bitmap's area on disk are older than the bits in memory.
 
-/// A set of page numbers that is emptied from where it was last emptied.
+/// A set of dirty page numbers, drained round-robin.
 #[derive(Clone, Debug)]
 pub(super) struct DirtyPages {
     marks: Vec<u64>,
@@ -37,7 +37,7 @@ impl DirtyPages {
         was_marked
     }
 
-    /// Follows a change of the number of pages; marks of pages cut off are forgotten.
+    /// Changes the number of pages, dropping the marks beyond the new end.
     pub(super) fn resize(&mut self, pages: usize) {
         self.marks.resize(pages.div_ceil(64), 0);
         if let (Some(last), bits @ 1..) = (self.marks.last_mut(), pages % 64) {

@@ -16,8 +16,8 @@ impl Bitmap {
         self.edit_range(slot, first, end, false)
     }
 
-    /// Sets the bits in every slot but `except`, allocated to a peer or not: slots without a peer must know each change
-    /// since the volume was made, or a peer that later inherits one loses data.
+    /// Sets the bits in every slot but `except`, including slots without a peer. Those must record every change since
+    /// the volume was created, or a peer that later inherits one would lose data.
     pub fn set_everywhere(&mut self, first: BlockIndex, end: BlockIndex, except: Option<usize>) {
         for slot in (0..self.slots()).filter(|&slot| Some(slot) != except) {
             self.set_range(slot, first, end);
@@ -81,8 +81,8 @@ impl Bitmap {
         changed
     }
 
-    /// The way over a chunk that lies wholly within `first..end` and is uniform; `index` is its first word. Returns the
-    /// word after it and how many bits changed; `None` where words must be looked at one by one.
+    /// The fast path for a chunk that starts at word `index`, lies within `first..end`, and is all set or all clear.
+    /// Returns the next word and the number of changed bits, or `None` if the fast path does not apply.
     fn edit_chunk(&mut self, slot: usize, index: usize, first: u64, end: u64, set: bool) -> Option<(usize, u64)> {
         let words = chunk_words(index / CHUNK_WORDS, self.words());
         let bits = words.start as u64 * WORD_BITS..(words.end as u64 * WORD_BITS).min(self.blocks);

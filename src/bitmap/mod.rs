@@ -1,16 +1,15 @@
-//! Which blocks of a volume may differ from which peer: one bit a block, one slot a peer.
+//! The out-of-sync bitmap: one bit per block that may differ from a peer, and one slot (a separate bit array) per peer.
 //!
-//! The bits live in memory as 64-bit words, slot by slot; on disk the slots are interleaved (`page`). A change marks
-//! the disk page it belongs to as *dirty*: a bit whose page is clean is on disk as it is in memory, provided the write
-//! of every page handed out by [`Bitmap::take_dirty`] succeeded ([`Bitmap::mark_dirty`] otherwise).
+//! In memory each slot is an array of 64-bit words; on disk the slots are interleaved (`page`). A change marks its disk
+//! page *dirty*. A clean page is the same on disk as in memory, provided that every page from [`Bitmap::take_dirty`]
+//! was written, or passed to [`Bitmap::mark_dirty`] on failure.
 //!
-//! Above the words stands a tally per chunk of 32768 bits, so that sums are kept and searches over the sparse bitmap
-//! of a large volume step over 128 MiB of data at a time. A volume of 15 TiB costs 480 MiB a slot, plus 240 KiB of
-//! tallies and 15 KiB of marks.
+//! A count of set bits (`Tally`) per chunk of 32768 bits provides totals, and lets searches skip 128 MiB of data at a
+//! time. A 15 TiB volume needs 480 MiB per slot, plus 240 KiB of counts and 15 KiB of dirty marks.
 //!
-//! Invariants: no bit past the last block is set; tallies and sums equal the bits; a changed bit's page is dirty.
+//! Invariants: no bit past the last block is set; counts match the bits; a changed bit's page is dirty.
 //!
-//! Not here: when pages are written, the wire's compressed form, which peer owns which slot.
+//! Other modules decide when pages are written and which peer owns which slot, and compress the bitmap for the wire.
 
 pub mod changes;
 mod dirty;
@@ -54,7 +53,7 @@ impl Bitmap {
         }
     }
 
-    /// How many blocks the volume has.
+    /// The number of 4 KiB blocks in the volume.
     #[must_use]
     pub fn blocks(&self) -> u64 {
         self.blocks
@@ -105,7 +104,7 @@ impl Bitmap {
         block.0 < self.blocks && self.words[slot][(block.0 / WORD_BITS) as usize] >> (block.0 % WORD_BITS) & 1 == 1
     }
 
-    /// How many bits of the slot are set. Costs nothing.
+    /// The number of set bits in the slot, in constant time.
     #[must_use]
     pub fn count(&self, slot: usize) -> u64 {
         self.tallies[slot].total()
@@ -174,7 +173,7 @@ impl Bitmap {
         (0..self.page_count()).for_each(|page| self.dirty.mark(page));
     }
 
-    /// The bytes of a page as they belong on disk; `out` must be [`PAGE_BYTES`] long.
+    /// Encodes a page in its on-disk format. `out` must be [`PAGE_BYTES`] long.
     pub fn encode_page(&self, page: usize, out: &mut [u8]) {
         assert!(page < self.page_count(), "the page belongs to this bitmap");
         let out: &mut [u8; PAGE_BYTES] = out.try_into().expect("a page buffer has 4096 bytes");
@@ -182,7 +181,7 @@ impl Bitmap {
         page::encode_page(&slots, page, out);
     }
 
-    /// Takes over a page as read from disk, ignoring bits past the end. The page's mark is not touched.
+    /// Loads a page read from disk, ignoring bits past the end. Does not change its dirty mark.
     pub fn load_page(&mut self, page: usize, bytes: &[u8]) {
         assert!(page < self.page_count(), "the page belongs to this bitmap");
         let bytes: &[u8; PAGE_BYTES] = bytes.try_into().expect("a page buffer has 4096 bytes");
@@ -220,7 +219,7 @@ fn tail_mask(blocks: u64) -> u64 {
     }
 }
 
-/// Clears what the last word holds past the end.
+/// Clears the bits of the last word that lie past the last block.
 fn mask_tail(bits: &mut [u64], blocks: u64) {
     if let Some(last) = bits.last_mut() {
         *last &= tail_mask(blocks);

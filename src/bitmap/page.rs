@@ -13,7 +13,7 @@ use std::ops::Range;
 pub const PAGE_BYTES: usize = 4096;
 const PAGE_WORDS: usize = PAGE_BYTES / 4;
 
-/// How many pages hold `blocks` bits of `slots` slots; space comes in 64 bits a slot.
+/// The number of pages for `slots` slots of `blocks` bits, each rounded up to 64 bits.
 pub(super) fn count(blocks: u64, slots: usize) -> usize {
     (super::words_for(blocks) * 2 * slots).div_ceil(PAGE_WORDS)
 }
@@ -60,7 +60,7 @@ pub(super) fn encode_page(slots: &[&[u64]], page: usize, out: &mut [u8; PAGE_BYT
     }
 }
 
-/// Takes the page's bytes over into the slots; places past the last word are ignored.
+/// Decodes a page into the slots, ignoring bytes past the last word.
 pub(super) fn decode_page(page: usize, bytes: &[u8; PAGE_BYTES], slots: &mut [Vec<u64>]) {
     if let [words] = slots {
         let within = words_in(page, 1, words.len());

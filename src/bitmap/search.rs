@@ -4,7 +4,7 @@ use super::tally::{CHUNK_WORDS, ones};
 use super::{Bitmap, WORD_BITS, tail_mask};
 use crate::model::units::BlockIndex;
 
-/// More ranges than anybody reads. A large bitmap is not looked through to the end for their number.
+/// The limit for counting further ranges, so that a large bitmap is not scanned to its end for a display figure.
 const RANGES_COUNTED: u64 = 10_000;
 
 impl Bitmap {
@@ -37,8 +37,8 @@ impl Bitmap {
         u64::from(edges) + self.count_words(slot, first_word + 1, last_word)
     }
 
-    /// The first ranges of set bits of the slot, at most so many, each with the block behind its last; and how many follow,
-    /// counted up to 10,000.
+    /// Returns the first `most` half-open ranges of set bits in the slot, and the number of further ranges, capped at
+    /// 10,000.
     #[must_use]
     pub fn ranges(&self, slot: usize, most: usize) -> (Vec<(BlockIndex, BlockIndex)>, u64) {
         let (mut ranges, mut from) = (Vec::new(), BlockIndex(0));
@@ -52,7 +52,7 @@ impl Bitmap {
         (ranges, left.min(RANGES_COUNTED))
     }
 
-    /// How many set bits follow a clear one, or nothing; counting may stop at `enough`.
+    /// Counts the runs of set bits. May stop once it has reached `enough`.
     fn count_ranges(&self, slot: usize, enough: u64) -> u64 {
         let (mut ranges, mut last_bit) = (0, 0);
         for (chunk, words) in self.words[slot].chunks(CHUNK_WORDS).enumerate() {
@@ -82,7 +82,8 @@ impl Bitmap {
         ones(head) + self.tallies[slot].chunks(first_chunk..end_chunk) + ones(tail)
     }
 
-    /// The first bit at or after `from` that is not as in `dull`; a chunk whose count is `dull_count` holds none.
+    /// Finds the first bit at or after `from` that differs from the word pattern `dull`. Skips chunks whose count is
+    /// `dull_count`.
     fn next(&self, slot: usize, from: BlockIndex, dull: u64, dull_count: u64) -> Option<BlockIndex> {
         if from.0 >= self.blocks {
             return None;

@@ -40,12 +40,12 @@ impl Tally {
         self.chunks[chunk] -= bits as u16;
     }
 
-    /// Follows a change of the number of words; words cut off must be clear, new ones are.
+    /// Changes the number of words. Removed words must be clear; added words count as clear.
     pub(super) fn resize(&mut self, words: usize) {
         self.chunks.resize(words.div_ceil(CHUNK_WORDS), 0);
     }
 
-    /// Counts anew the chunks that the word range touches.
+    /// Recounts the chunks that the word range touches.
     pub(super) fn recount(&mut self, bits: &[u64], words: Range<usize>) {
         if words.is_empty() {
             return;

@@ -232,7 +232,7 @@ fn a_volume_of_15_tib_is_searched_at_once() {
     assert_eq!(bitmap.words[0].capacity() as u64 * 64, blocks, "no memory but the bits");
 }
 
-/// The tables of the interleave say so, but a reader of `pages_of` relies on it: evicting an extent writes these pages.
+/// Evicting an extent writes the pages from `pages_of`, so they must hold the extent's bits of every slot.
 #[test]
 fn pages_of_an_extent_hold_its_bits_in_all_slots() {
     for slots in 1..=4 {

@@ -1,14 +1,14 @@
-//! The ladder of rules over two tuples. All comparisons ignore bit 0 (the Primary flag).
+//! DRBD's UUID comparison rules, tried in order. All comparisons ignore bit 0 (the Primary flag).
 //!
 //! ```text
 //! fresh disks    10 20 30
 //! equal current  34..37 an end of a resync was lost     40 41 a Primary crashed, or nothing happened
-//! else           50 51 60 the peer is newer             70 71 80 we are newer: the same questions, sides exchanged
-//!                90 91 92 100 101 both went on, or strangers
+//! else           50 51 60 the peer is newer             70 71 80 we are newer: the same rules, sides exchanged
+//!                90 91 92 100 101 split brain, or unrelated data
 //! ```
 //!
-//! Each rung either asks something symmetric or is paired with its mirror, so `compare(a, b)` and `compare(b, a)` name
-//! opposite directions for whatever 128 bytes are compared.
+//! Each rule is symmetric or has a mirror rule, so `compare(a, b)` and `compare(b, a)` give opposite directions for any
+//! input.
 
 use super::rotation::{is_derived, orphan_sync_id, was_begun_during};
 use super::rules::{Repair, Rule, Strategy, Verdict};
@@ -21,10 +21,10 @@ use crate::model::state::Role;
 const LOST_PACKETS_VERSION: u32 = 91;
 /// From this version on DRBD derives the resync's id from the source's bitmap id. We always do.
 const DERIVED_SYNC_ID_VERSION: u32 = 96;
-/// What rule 41 needs: the version and the feature bit (WSAME) that tell that the peer has it.
+/// The requirement for rule 41: the protocol version and feature bit (WSAME) that show that the peer implements it.
 const PRESENT_PRIMARY_NEEDS: Strategy = Strategy::NeedsFeature { version: 101, features: 4 };
 
-/// Compares what we have with what the peer has.
+/// Compares the local generation UUIDs with the peer's. Returns the resync strategy and the rule that matched.
 #[must_use]
 pub fn compare(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
     if let Some(verdict) = compare_fresh(own, peer) {
@@ -40,7 +40,7 @@ fn plain(strategy: Strategy, rule: Rule) -> Verdict {
     Verdict { strategy, rule, repair: None }
 }
 
-/// Rules about lost packets: the verdict, unless the agreed version is too old for them.
+/// Builds the verdict of a lost-packet rule, or `NeedsProtocol` if the agreed version is too old for such rules.
 fn repaired(context: &Context, strategy: Strategy, rule: Rule, repair: Option<Repair>) -> Verdict {
     if context.version < LOST_PACKETS_VERSION {
         return plain(Strategy::NeedsProtocol(LOST_PACKETS_VERSION), rule);
@@ -125,15 +125,15 @@ fn compare_different(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
     }
 }
 
-/// How the younger side knows the older one's current generation.
+/// Where the newer side's UUIDs contain the older side's current generation.
 enum Descent {
-    /// It is the one its bitmap counts from.
+    /// It is the newer side's bitmap UUID.
     Bitmap,
-    /// It is the one its bitmap counted from before a resync began of which the older side never heard.
+    /// It was the newer side's bitmap UUID before a resync start that the older side missed.
     LostStart,
-    /// It is one of those it once had, and its bitmap counts from the resync whose end the older side reached.
+    /// It is in the newer side's history, and the bitmap UUID is that of a resync that the older side finished.
     Finished,
-    /// It is one of those it once had.
+    /// It is in the newer side's history.
     History,
 }
 
@@ -151,20 +151,22 @@ fn descent(older: &Tuple, younger: &Tuple, context: &Context) -> Option<Descent>
     }
 }
 
-/// Whether `target` has not gone on since the end of a resync from which `source` still counts, or from one named after it. The
-/// source's history need not have the target's generation any more: it begins one each time it goes Ahead.
+/// Whether `target` is unchanged since it finished a resync whose UUID, or one derived from it, is still `source`'s
+/// bitmap UUID. The source's history may have lost the target's generation, because it starts a new one each time it
+/// goes Ahead.
 fn rests_at_unheard_end(target: &Tuple, source: &Tuple) -> bool {
     let resync = target.history[0];
     let is_counted_from = resync.same_as(source.bitmap) || has_named_resync(source, resync);
     let is_named = !resync.is_none() && !resync.is_just_created() && !source.bitmap.is_none();
-    // Who has named a resync and taken that back looks the same; what was its target may have been forced, and be blank.
+    // A source that started a resync and undid it looks the same. Its target may have been force-promoted and be blank.
     let is_other_the_source = [source.current].iter().chain(&source.history).any(|id| was_begun_during(*id, resync));
     let may_have_been_source = resync.same_as(orphan_sync_id(target.current)) && !is_other_the_source;
     target.bitmap.is_none() && is_named && is_counted_from && !may_have_been_source
 }
 
-/// Whether `source` has named a resync under the generation that `target` still has, and has begun the next one during it. Its history
-/// should say so; but in v09 that is in other sectors, which a torn write may have left as they were.
+/// Whether `source` started a resync under `target`'s current generation, and created its next generation during that
+/// resync. The history should show this, but v09 stores it in other sectors, which a torn write may have left
+/// unchanged.
 fn went_on_as_source(source: &Tuple, target: &Tuple) -> bool {
     let resync = orphan_sync_id(target.current);
     target.bitmap.is_none() && source.bitmap.same_as(resync) && was_begun_during(source.current, resync)
@@ -177,9 +179,9 @@ fn lost_start(older: &Tuple, younger: &Tuple, context: &Context) -> bool {
     random || has_named_resync(younger, older.current)
 }
 
-/// Whether the bitmap id is that of a resync, and that resync's bits count from `parent`. The history may have lost `parent`:
-/// a source that goes on alone remembers what it goes through. Each try derives its id from the one before; a target whose
-/// disk is slow may have heard of several of which its disk, after a power loss, knows nothing.
+/// Whether `source`'s bitmap UUID is a resync UUID derived from `parent`. The history may have lost `parent` if the
+/// source continued alone. Each resync attempt derives its UUID from the previous one, and a target with a slow disk
+/// may lose several attempts in a power failure.
 fn has_named_resync(source: &Tuple, parent: GenerationId) -> bool {
     is_derived(source.bitmap, parent)
 }
@@ -188,7 +190,8 @@ fn compare_unordered(own: &Tuple, peer: &Tuple) -> Verdict {
     if own.bitmap.same_as(peer.bitmap) && !own.bitmap.is_none() {
         return plain(Strategy::SplitBrainRecoverable, Rule::BitmapBoth);
     }
-    // The resync that was to end a split brain: until its target has begun, the split brain is what it was.
+    // A resync that resolves a split brain changes nothing until its target has started: it is still the same split
+    // brain.
     let started_unheard =
         |source: &Tuple, target: &Tuple| !target.bitmap.is_none() && has_named_resync(source, target.bitmap);
     for (started, rule, repair) in [
@@ -208,7 +211,8 @@ fn compare_unordered(own: &Tuple, peer: &Tuple) -> Verdict {
     plain(Strategy::Unrelated, Rule::NothingInCommon)
 }
 
-/// Whether both know a generation, or resyncs that were named after it: each try to solve a split brain pushes an entry out of the history.
+/// Whether both sides know a common generation, or resync UUIDs derived from it. Each attempt to resolve a split brain
+/// pushes an entry out of the history.
 fn have_common_ancestor(own: &Tuple, peer: &Tuple) -> bool {
     let stems = |tuple: &Tuple| {
         let ids = [tuple.current, tuple.bitmap, tuple.history[0], tuple.history[1]];

@@ -1,8 +1,8 @@
-//! From a verdict to what the volume does: disk states overrule identifiers, policies and the operator solve a split
-//! brain, and some outcomes are refused.
+//! Turns a UUID comparison into a resync decision. Disk states override the UUIDs, policies or the operator resolve a
+//! split brain, and some outcomes are refused.
 //!
-//! The direction follows from exchanged facts only, so both sides find opposite ones. A refusal may be one side's alone
-//! (it concerns its own disk or role): the other then sees the connection end.
+//! The direction depends only on exchanged data, so the two nodes choose opposite directions. One node alone may refuse
+//! because of its own disk or role; the other then sees the connection close.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ use crate::model::state::{DiskState, Role};
 pub enum Side {
     /// This node.
     Own,
-    /// The other.
+    /// The peer node.
     Peer,
 }
 
@@ -31,7 +31,7 @@ impl Side {
     }
 }
 
-/// What the volume does.
+/// The result of the handshake for a volume: no resync, a resync direction, or a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Replicate at once. Bits that are set stay.
@@ -46,7 +46,7 @@ pub enum Outcome {
         /// Everything is copied.
         full: bool,
     },
-    /// End the connection and stay alone.
+    /// Disconnect and stay StandAlone.
     Refuse(RefuseReason),
 }
 
@@ -72,7 +72,7 @@ pub enum RefuseReason {
     SourceInconsistent,
     /// We would be the target, but are Primary with usable data.
     PrimaryWouldBecomeTarget,
-    /// One side only wanted to know.
+    /// One side requested a dry run.
     DryRun,
 }
 
@@ -98,25 +98,25 @@ impl fmt::Display for RefuseReason {
     }
 }
 
-/// What decided, besides the rule.
+/// The input that determined the resync direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     /// The rule alone.
     Rule,
     /// One disk is Inconsistent, the other is not.
     DiskStates,
-    /// An after-split-brain policy, with so many Primaries.
+    /// An after-split-brain policy; holds the number of Primaries.
     Policy(usize),
-    /// The operator gave up one side's changes.
+    /// The operator used `--discard-my-data` on one side.
     DiscardMyData,
 }
 
-/// What the volume does, and why.
+/// The resync decision for a volume, with its reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// What it does.
+    /// The resync direction, or the refusal.
     pub outcome: Outcome,
-    /// What the identifiers said; its repair is to be made unless the outcome is a refusal.
+    /// The result of the UUID comparison. Apply its repair unless the outcome is a refusal.
     pub verdict: Verdict,
     /// A split brain was found, solved or not: run the handler `initial-split-brain`.
     pub split_brain: bool,
@@ -132,7 +132,7 @@ impl Decision {
         self.verdict.rule
     }
 
-    /// The line for the log, in words that users of DRBD look for.
+    /// The log message for this decision, in the wording that DRBD users search for.
     #[must_use]
     pub fn sentence(&self) -> String {
         let (from, role) = match self.outcome {
@@ -151,8 +151,8 @@ impl Decision {
         }
     }
 
-    /// Whether the peer may have come to `other` while we came to this: opposite directions of the same extent, the
-    /// same refusal, or a refusal of one side alone.
+    /// Whether `other` is a consistent decision for the peer: the opposite direction with the same `full` flag, the
+    /// same refusal, or a one-sided refusal.
     #[must_use]
     pub fn agrees_with(&self, other: &Self) -> bool {
         use Outcome::{NoSync, Refuse, Source, Target};
@@ -171,7 +171,7 @@ impl Decision {
     }
 }
 
-/// A direction on its way to a decision. `None`: no resync.
+/// A tentative resync direction, before the checks for refusal. `source` is `None` for no resync.
 struct Course {
     source: Option<Side>,
     full: bool,
@@ -179,7 +179,8 @@ struct Course {
     demote_first: bool,
 }
 
-/// Decides what follows from `verdict`, given both tuples and disk states (as announced, Negotiating included).
+/// Decides the resync from `verdict`, the policies, and both nodes' tuples and announced disk states (which may be
+/// Negotiating).
 #[must_use]
 pub fn decide(
     verdict: Verdict,
@@ -252,8 +253,8 @@ fn by_policies(verdict: Verdict, own: &Tuple, peer: &Tuple, context: &Context, p
     Some(Course { source: Some(solved.source), full, reason, demote_first: solved.demote_first })
 }
 
-/// The operator gave up the changes of exactly one side. What the bitmaps name is copied where both count from the same
-/// generation; otherwise they prove nothing and everything is copied (as DRBD 9 does; 8.4 trusts them).
+/// Resolves a split brain if exactly one side has `discard-my-data`. The resync uses the bitmaps if both start from the
+/// same generation. Otherwise it is full, as in DRBD 9 (8.4 trusts the bitmaps).
 fn by_discarding(verdict: Verdict, own: &Tuple, peer: &Tuple) -> Option<Course> {
     let source = match (own.discard_my_data, peer.discard_my_data) {
         (true, false) => Side::Peer,
@@ -264,8 +265,8 @@ fn by_discarding(verdict: Verdict, own: &Tuple, peer: &Tuple) -> Option<Course> 
     Some(Course { source: Some(source), full, reason: Reason::DiscardMyData, demote_first: false })
 }
 
-/// Turns a direction into an outcome, unless our own disk or role stands against it. `announced` is the disk's state
-/// now, `settled` what it is going to be.
+/// Turns a direction into an outcome, or refuses it because of the local disk or role. `announced` is the current disk
+/// state, `settled` the state after attaching.
 fn outcome_of(
     course: &Course,
     announced: DiskState,

@@ -13,7 +13,7 @@ use crate::model::state::Role;
 /// What a node knows about its own disk while that disk is not attached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LastDisk {
-    /// Nothing.
+    /// Nothing is known about the disk.
     #[default]
     Unknown,
     /// The generations that an earlier process recorded. The disk may have changed afterwards, so they can prove that another

@@ -1,15 +1,14 @@
-//! Generations of data: who is newer after a separation, and how the identifiers move.
+//! Data generations: which node has newer data after a disconnect, and how the UUIDs rotate.
 //!
-//! Each disk carries the identifier of its data's generation, that of the generation a peer had when our bitmap for it
-//! began to count, and some it once had. Two questions are answered here, both from what the two sides exchanged and
-//! nothing else, so that both come to mirrored answers:
+//! Each disk stores its current UUID, a bitmap UUID (the peer's generation when the bitmap started tracking changes),
+//! and history UUIDs. Two functions use only data that the nodes exchanged, so both nodes get mirrored results:
 //!
-//! - [`compare`]: a ladder of rules over the two tuples → a [`Verdict`], the strategy *and the rule that fired*;
-//! - [`decide`]: the verdict, the disks' states, split-brain policies and the operator's word → a [`Decision`].
+//! - [`compare`] applies the rules to two tuples and returns a [`Verdict`]: the strategy and the rule that matched.
+//! - [`decide`] combines that with disk states, split-brain policies and `--discard-my-data` into a [`Decision`].
 //!
-//! `rotation` is the other half: what each event does to the identifiers.
+//! `rotation` defines how each event changes the UUIDs.
 //!
-//! Not here: when the questions are asked, writing the identifiers to disk, sending them.
+//! The caller decides when to compare, and writes and sends the UUIDs.
 
 mod compare;
 mod decide;

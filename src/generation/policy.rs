@@ -1,13 +1,14 @@
-//! Automatic answers to a split brain, and to a Primary that would become target; all of them "no answer" by default.
+//! Policies that automatically resolve a split brain, or a Primary that would become sync target. All default to
+//! `disconnect`.
 
 use super::decide::Side;
 use super::tuple::{Context, Tuple};
 use crate::model::state::Role;
 
-/// `after-sb-0pri`: nobody is Primary.
+/// `after-sb-0pri`: the split-brain policy when neither node is Primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AfterSplitBrain0 {
-    /// No answer.
+    /// Do not resolve; disconnect.
     #[default]
     Disconnect,
     /// The side that was Primary when the link broke keeps its data.
@@ -27,46 +28,46 @@ pub enum AfterSplitBrain0 {
 /// `after-sb-1pri`: one side is Primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AfterSplitBrain1 {
-    /// No answer.
+    /// Do not resolve; disconnect.
     #[default]
     Disconnect,
-    /// The answer for no Primary, if it discards the Secondary's changes.
+    /// Apply `after-sb-0pri` only if it discards the Secondary's changes.
     Consensus,
     /// The Primary keeps its data.
     DiscardSecondary,
-    /// The answer for no Primary; a Primary that loses is demoted first.
+    /// Apply `after-sb-0pri`; a Primary that loses is demoted first.
     CallPriLost,
-    /// The answer for no Primary, even if the Primary's data changes under its users.
+    /// Apply `after-sb-0pri`, even if the Primary's data changes while in use.
     Violently,
 }
 
 /// `after-sb-2pri`: both are Primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AfterSplitBrain2 {
-    /// No answer.
+    /// Do not resolve; disconnect.
     #[default]
     Disconnect,
-    /// The answer for no Primary; the Primary that loses is demoted first.
+    /// Apply `after-sb-0pri`; the Primary that loses is demoted first.
     CallPriLost,
-    /// The answer for no Primary, even if data changes under its users.
+    /// Apply `after-sb-0pri`, even if a Primary's data changes while in use.
     Violently,
 }
 
 /// `rr-conflict`: a Primary with usable data would become target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RoleConflict {
-    /// Refuse.
+    /// Refuse the connection.
     #[default]
     Disconnect,
     /// Run the handler `pri-lost`, and refuse.
     CallPriLost,
-    /// Do it; data changes under its users.
+    /// Become sync target, although the data changes while in use.
     Violently,
-    /// Refuse, and look for the peer again: the roles may be others by then.
+    /// Refuse, then reconnect, because the roles may have changed by then.
     RetryConnect,
 }
 
-/// What the operator configured for these cases; both sides have the same.
+/// The configured split-brain and role-conflict policies. Both nodes have the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Policies {
     /// Split brain, no Primary.
@@ -75,23 +76,23 @@ pub struct Policies {
     pub one: AfterSplitBrain1,
     /// Split brain, two Primaries.
     pub two: AfterSplitBrain2,
-    /// `always-asbp`: ask the policies even where the bitmaps do not name all that differs.
+    /// `always-asbp`: apply the policies even if the bitmaps do not cover all differences.
     pub always: bool,
-    /// A Primary would become target.
+    /// `rr-conflict`: the policy for a Primary that would become sync target.
     pub role_conflict: RoleConflict,
 }
 
-/// A policy's answer.
+/// A split-brain resolution chosen by a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Solved {
-    /// Where the data comes from.
+    /// The node whose data survives.
     pub(super) source: Side,
-    /// We are the Primary that loses: it must be demoted first, and if that fails there is no answer.
+    /// This node is the losing Primary and must be demoted first. If that fails, the split brain stays unresolved.
     pub(super) demote_first: bool,
 }
 
 impl Policies {
-    /// What the policies say about this split brain, if anything.
+    /// Applies the policy for the current number of Primaries. `None` if it does not resolve the split brain.
     pub(super) fn solve(&self, own: &Tuple, peer: &Tuple, context: &Context) -> Option<Solved> {
         let plain = |source| Solved { source, demote_first: false };
         let polite = |source| Solved { source, demote_first: source == Side::Peer && context.role == Role::Primary };
@@ -140,7 +141,7 @@ impl AfterSplitBrain0 {
     }
 }
 
-/// The side with more changed blocks; the one that resolves conflicts yields in a tie.
+/// The side with more changed blocks. In a tie, the side with the `resolve` flag loses.
 fn most_changes(own: u64, peer: u64, resolve: bool) -> Side {
     if own > peer || own == peer && !resolve { Side::Own } else { Side::Peer }
 }

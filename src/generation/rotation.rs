@@ -1,27 +1,28 @@
-//! What each event does to the identifiers of a disk.
+//! How each event changes a disk's generation UUIDs.
 //!
 //! ```text
 //!                current      bitmap        history
-//! in step        G1           -             ...
-//! peer lost      G2 (new)     G1            ...              our bitmap counts from G1 on
+//! in sync        G1           -             ...
+//! peer lost      G2 (new)     G1            ...              the bitmap tracks changes since G1
 //! resync, source G2           S             G1 ...           S = G1 + 2^48, or random
 //! resync, target S            -             ...
 //! resync done    G2           -             S G1 ...         on both sides
 //! ```
 //!
-//! The events are those of DRBD 8.4 on either format of metadata; `peer` is the index of the peer's entry (v08: 0, v09:
-//! its node id). On v09 the entries of other nodes join in where their bitmap would otherwise count from a generation
-//! that nobody can name any more.
+//! The events are those of DRBD 8.4, on either metadata format. `peer` is the index of the peer's entry (v08: 0, v09:
+//! its node id). On v09, the entries of other nodes are also set if their bitmap would otherwise start from a
+//! generation that is no longer recorded.
 //!
-//! Invariant: after every event the bits of a slot cover all changes since the generation in its entry. The caller
-//! writes the set to disk, with flush, before anything that relies on it.
+//! Invariant: after every event, a bitmap slot covers all changes since the generation in its entry. The caller must
+//! write and flush the set before any action that relies on it.
 
 use super::tuple::Tuple;
 use crate::model::generation_id::{GenerationId, GenerationSet};
 use crate::model::ids::NodeId;
 use crate::model::mutants::mutant;
 
-/// Resyncs named in a row that no superblock of the target has seen: the target writes it at each of them, so there are few.
+/// The limit on consecutive resync starts missing from the target's superblock. The target writes it at each start, so
+/// there are few.
 const TRIES_MAX: u64 = 256;
 
 /// How a metadata format keeps identifiers.
@@ -33,7 +34,7 @@ pub enum HistoryRules {
     V09 {
         /// Our node id: its entry is never used.
         own: NodeId,
-        /// Other nodes whose disks get what we write while the event happens, a bit per node id.
+        /// A mask, by node id, of the other nodes that keep receiving this node's writes during the event.
         in_step: u32,
     },
 }
@@ -49,11 +50,11 @@ pub fn tuple_of(set: &GenerationSet, peer: usize) -> Tuple {
     }
 }
 
-/// Remembers `id` as the youngest entry of the history; "none" is not remembered.
+/// Adds `id` as the newest history entry, unless it is empty.
 ///
-/// v09 keeps no duplicates (an entry that is already there moves to the front, where the rules about lost packets look
-/// for it), no Primary flags, and neither "just created" nor the current generation. Unlike DRBD 9 itself an id is kept
-/// even if the entry of another node holds it: a peer that speaks this protocol is not shown those entries.
+/// v09 stores no duplicates (an existing entry moves to the front, where the lost-packet rules look for it), no Primary
+/// flags, and neither "just created" nor the current generation. Unlike DRBD 9, this keeps a UUID that another node's
+/// entry also holds, because this protocol does not send those entries to the peer.
 pub fn push(set: &mut GenerationSet, id: GenerationId, rules: HistoryRules) {
     if id.is_none() || mutant(30) {
         return;
@@ -76,12 +77,12 @@ pub(super) fn push_unchecked(history: &mut [GenerationId], id: GenerationId) {
     }
 }
 
-/// Data is about to change without `peer` getting the changes: a new current generation, generated from `random`, and
-/// the bitmap for that peer counts from the old one.
+/// Starts a new current generation from `random`, before writes that `peer` will not receive. The old one becomes the
+/// bitmap UUID for that peer.
 ///
-/// If the entry already names an older generation it stays, because the bits count from there; the generation that ends
-/// here is then remembered in the history. (DRBD 8.4 overwrites it, which only a forced promotion can bring about, and
-/// thereby forgets what its bitmap means.)
+/// If a bitmap UUID is already set, it stays, because the bitmap tracks changes since then; the old current UUID goes
+/// into the history instead. (DRBD 8.4 overwrites it, which only a forced promotion can cause, and so loses the
+/// bitmap's starting point.)
 pub fn new_current(set: &mut GenerationSet, peer: usize, random: u64, primary: bool, rules: HistoryRules) {
     let ended = set.current;
     if mutant(32) && ended.is_just_created() {
@@ -101,47 +102,46 @@ pub fn new_current(set: &mut GenerationSet, peer: usize, random: u64, primary: b
     mark_others(set, peer, parent, rules);
 }
 
-/// Data is about to change under a generation that no other disk has, but that applications elsewhere may know: it gets another
-/// name. Nothing is remembered, so the history keeps what other disks may have.
+/// Replaces the current UUID before a write, when no other disk has that generation but applications elsewhere may know
+/// it. The old UUID is not added to the history, which so keeps the generations that other disks may have.
 pub fn rename_current(set: &mut GenerationSet, random: u64) {
     set.current = fresh(random).with_primary_flag(set.current.primary_flag());
 }
 
-/// The operator declares a new generation while stand-alone: as [`new_current`], with the old bitmap id retired first.
-/// (The bits stay, unless the operator also asks to clear them.)
+/// Starts a new generation on the operator's command while StandAlone: moves the bitmap UUID to the history, then calls
+/// [`new_current`]. Bitmap bits stay unless the operator also clears them.
 pub fn new_current_by_admin(set: &mut GenerationSet, peer: usize, random: u64, primary: bool, rules: HistoryRules) {
     retire_bitmap(set, peer, rules);
     new_current(set, peer, random, primary, rules);
 }
 
-/// The operator declares two fresh, connected disks equal: a new generation, and nothing to count from. The peer adopts
-/// it ([`adopt_skip_initial_sync`]); both clear their bits.
+/// Declares two fresh, connected disks equal: starts a new generation without a bitmap UUID. The peer adopts it
+/// ([`adopt_skip_initial_sync`]), and both clear their bitmaps.
 pub fn skip_initial_sync(set: &mut GenerationSet, peer: usize, random: u64, primary: bool, rules: HistoryRules) {
     new_current(set, peer, random, primary, rules);
     set.bitmap[peer] = GenerationId::NONE;
 }
 
-/// The peer declared both fresh disks equal: we have its generation.
+/// Adopts the peer's generation after the peer has declared both fresh disks equal.
 pub fn adopt_skip_initial_sync(set: &mut GenerationSet, peer: usize, peer_current: GenerationId) {
     set.current = peer_current.with_primary_flag(set.current.primary_flag());
     set.bitmap[peer] = GenerationId::NONE;
 }
 
-/// A resync from here to a disk of generation `target` begins: returns its id, which the peer must be sent, after the set
-/// is on disk. It is derived from what the bitmap counts from or, where there is no such generation, from the current one,
-/// so that the set tells that a resync has been begun: [`resync_may_have_ended`].
+/// Rotates the source's UUIDs at the start of a resync to a disk of generation `target`. Returns the resync UUID, to be
+/// sent once the set is on disk. It derives from the bitmap UUID, or else from the current one, so that
+/// [`resync_may_have_ended`] can detect the start.
 ///
-/// The bits of a resync cover whatever the target lacks, so the bitmap counts from the target's generation if that is one of
-/// those we once had. DRBD 8.4 leaves there what was there; a target that never hears of the resync may then not be
-/// recognised after the next one.
+/// The resync's bitmap covers everything that the target lacks, so `target` becomes the bitmap UUID first if it is in
+/// the history. DRBD 8.4 keeps the old bitmap UUID, and may then not recognize a target that missed the start.
 pub fn resync_started_source(
     set: &mut GenerationSet,
     peer: usize,
     target: GenerationId,
     rules: HistoryRules,
 ) -> GenerationId {
-    // After a split brain that somebody solved the target's is a strange generation: then 8.4's way is kept, so that the
-    // question is asked anew if the target never hears.
+    // After a resolved split brain, the target's generation is not in the history. Keep 8.4's behaviour then, so that
+    // the split brain is detected again if the target misses the start.
     let known = set.history[..2].iter().any(|id| id.same_as(target));
     if known && counts_from_another(set.bitmap[peer], set.current, target) {
         retire_bitmap(set, peer, rules);
@@ -155,14 +155,16 @@ pub fn resync_started_source(
     sync_id
 }
 
-/// Whether a bitmap counts from something else than what the target of a resync has.
+/// Whether the bitmap UUID differs from the resync target's generation. False if the target is fresh or has the
+/// `current` generation.
 fn counts_from_another(bitmap: GenerationId, current: GenerationId, target: GenerationId) -> bool {
     let known = target.is_none() || target.is_just_created() || target.same_as(current);
     !known && !bitmap.same_as(target)
 }
 
-/// What the source of a resync under `sync_id` did to its set (`source`) when it began: see [`resync_started_source`].
-/// `target` is our generation. A source that does not do it (DRBD 8.4) derives the id from its own entry.
+/// Applies to the target's copy of the `source` tuple the bitmap UUID change that [`resync_started_source`] made on the
+/// source. `target` is the local generation. Does nothing for a DRBD 8.4 source, which derives `sync_id` from its old
+/// bitmap UUID.
 pub fn follow_source_start(source: &mut Tuple, target: GenerationId, sync_id: GenerationId) {
     if counts_from_another(source.bitmap, source.current, target) && sync_id.same_as(derived(target)) {
         push_unchecked(&mut source.history, source.bitmap);
@@ -170,45 +172,47 @@ pub fn follow_source_start(source: &mut Tuple, target: GenerationId, sync_id: Ge
     }
 }
 
-/// The id of a resync by a bitmap that counts from `parent`; as in DRBD, which looks for the distance.
+/// The resync UUID for the bitmap UUID `parent`. Uses DRBD's offset, which DRBD checks for.
 fn derived(parent: GenerationId) -> GenerationId {
     GenerationId(parent.masked().wrapping_add(GenerationId::SYNC_OFFSET))
 }
 
-/// Whether `id` comes of `parent` by one such step or more: each try of a resync derives its id from the one before.
+/// Whether `id` derives from `parent` by one or more `derived` steps. Each resync attempt derives its UUID from the
+/// previous one.
 pub(super) fn is_derived(id: GenerationId, parent: GenerationId) -> bool {
     let tries = id.masked().wrapping_sub(parent.masked());
     tries != 0 && tries.is_multiple_of(GenerationId::SYNC_OFFSET) && tries <= GenerationId::SYNC_OFFSET * TRIES_MAX
 }
 
-/// The id of a resync whose bitmap counts from nothing that has a name. DRBD takes a random one. The distance is one that ids
-/// derived from each other do not come to.
+/// The resync UUID to use when there is no bitmap UUID; DRBD uses a random one. Its offset from `current` is larger
+/// than repeated `derived` steps reach.
 pub(super) fn orphan_sync_id(current: GenerationId) -> GenerationId {
     let id = GenerationId(current.masked().wrapping_add(GenerationId::SYNC_OFFSET << 14));
     if id.is_none() || id.is_just_created() { fresh(id.0) } else { id }
 }
 
-/// Whether a resync from here has been begun under the current generation, so that its target may have come to the end and
-/// hold that generation too, without our having heard of it.
+/// Whether this node started a resync as source under the current generation. The target may then have finished and
+/// hold that generation too, without this node knowing.
 #[must_use]
 pub fn resync_may_have_ended(set: &GenerationSet, peer: usize) -> bool {
     let bitmap = set.bitmap[peer];
-    // In v09 the history is in other sectors than the rest. Of a write that was torn it may be all that has arrived, and then begins with
-    // what the rest still holds.
+    // v09 stores the history in other sectors. After a torn write, only the history may be new; it then starts with a
+    // UUID that the other fields still hold.
     let is_ahead = set.history[0].same_as(bitmap) || set.history[0].same_as(set.current);
     let orphan = orphan_sync_id(set.current);
     let begun = [derived(set.history[0]), derived(set.history[usize::from(is_ahead)]), orphan];
-    // Or all but the history has arrived, of a later try.
+    // Or the torn write of a later attempt updated everything except the history.
     let is_tried_again = is_derived(bitmap, orphan);
     let is_followed = to_be_followed(set, peer, set.current.0) == set.current.0;
     !bitmap.is_none() && (is_followed || is_tried_again || begun.into_iter().any(|id| id.same_as(bitmap)))
 }
 
-/// Bits of a generation that [`to_be_followed`] sets. One in 16 million other generations has them too, and is followed by one too many.
+/// The UUID bits that [`to_be_followed`] sets. One in 16 million other UUIDs also matches, which causes one unnecessary
+/// new generation.
 const FOLLOWED_BITS: u64 = 0x01ff_fffe;
 
-/// The random bits for a generation that the target of a resync is going to have. If the resync has its id already, the history will
-/// no longer show where that comes from; so the generation itself shows the id, for [`resync_may_have_ended`].
+/// Adjusts `random` for a new generation that a resync target will adopt. If the resync already has a UUID, the history
+/// will no longer show its origin, so a hash of it is embedded in the result for [`resync_may_have_ended`].
 #[must_use]
 pub fn to_be_followed(set: &GenerationSet, peer: usize, random: u64) -> u64 {
     match set.bitmap[peer] {
@@ -217,7 +221,7 @@ pub fn to_be_followed(set: &GenerationSet, peer: usize, random: u64) -> u64 {
     }
 }
 
-/// Whether a generation shows that the source of that resync has begun it.
+/// Whether `generation` contains the hash of `resync`, which shows that the source created it during that resync.
 #[must_use]
 pub fn was_begun_during(generation: GenerationId, resync: GenerationId) -> bool {
     (generation.0 ^ mix(resync.masked())) & FOLLOWED_BITS == 0
@@ -236,7 +240,8 @@ pub(crate) fn is_continuation_of(generation: GenerationId, parent: GenerationId)
     !parent.is_none() && generation.masked() == continuation_of(parent, generation.0)
 }
 
-/// A resync to here begins, under the id the peer sent. Our data is a mix from now on, which only this id names.
+/// Rotates the target's UUIDs at the start of a resync. The peer's `sync_id` becomes the current UUID, because the data
+/// no longer matches any generation.
 pub fn resync_started_target(set: &mut GenerationSet, peer: usize, sync_id: GenerationId, rules: HistoryRules) {
     let ended = set.current;
     if !ended.is_just_created() && !ended.is_none() && !ended.same_as(sync_id) {
@@ -246,13 +251,13 @@ pub fn resync_started_target(set: &mut GenerationSet, peer: usize, sync_id: Gene
     set.bitmap[peer] = GenerationId::NONE;
 }
 
-/// The resync from here is over: both sides have our generation.
+/// Rotates the source's UUIDs at the end of a resync: moves the bitmap UUID into the history.
 pub fn resync_finished_source(set: &mut GenerationSet, peer: usize, rules: HistoryRules) {
     retire_bitmap(set, peer, rules);
 }
 
-/// The resync to here is over, without failed blocks: we have the source's generation, and its history as of the
-/// handshake (`source`, as received there) followed by what the source itself added since.
+/// Rotates the target's UUIDs after a resync without failed blocks. Adopts the current UUID and history that `source`
+/// had at the handshake, then adds the entries that the source has added since.
 pub fn resync_finished_target(
     set: &mut GenerationSet,
     peer: usize,
@@ -273,12 +278,12 @@ pub fn resync_finished_target(
     push(set, sync_id, rules);
 }
 
-/// This node may write now.
+/// Sets the Primary flag in the current UUID.
 pub fn become_primary(set: &mut GenerationSet) {
     set.current = set.current.with_primary_flag(true);
 }
 
-/// This node may not write any more.
+/// Clears the Primary flag in the current UUID.
 pub fn become_secondary(set: &mut GenerationSet) {
     set.current = set.current.with_primary_flag(false);
 }
@@ -288,9 +293,9 @@ fn retire_bitmap(set: &mut GenerationSet, peer: usize, rules: HistoryRules) {
     push(set, retired, rules);
 }
 
-/// v09: whoever else has no entry yet counts from `parent` on. For node ids that are not configured this is "day 0": at
-/// the first change every one of them gets the same id, and its bitmap slot, which records every write since, may later
-/// be inherited by a new peer.
+/// On v09, sets `parent` as the bitmap UUID of every other node that has none and misses the writes. For unconfigured
+/// node ids this is "day 0": all get the same UUID at the first change, and a new peer may later inherit such a slot,
+/// which records every write since.
 fn mark_others(set: &mut GenerationSet, peer: usize, parent: GenerationId, rules: HistoryRules) {
     let HistoryRules::V09 { own, in_step } = rules else { return };
     for (index, entry) in set.bitmap.iter_mut().enumerate() {

@@ -6,22 +6,22 @@ use super::rotation::{HistoryRules, push_unchecked};
 use super::tuple::Tuple;
 use crate::model::generation_id::{GenerationId, GenerationSet};
 
-/// What the identifiers alone say about a resync.
+/// The resync strategy that follows from the UUIDs alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strategy {
     /// Nothing to do.
     NoSync,
-    /// We are newer; the bitmaps name what differs.
+    /// This node is newer; resync the blocks set in the bitmaps.
     SourceBitmap,
     /// We are newer; everything may differ.
     SourceFull,
-    /// The peer is newer; the bitmaps name what differs.
+    /// The peer is newer; resync the blocks set in the bitmaps.
     TargetBitmap,
     /// The peer is newer; everything may differ.
     TargetFull,
-    /// Both went on from the same generation: a policy may choose, the bitmaps name what differs.
+    /// Both diverged from the same generation. A policy may choose the survivor, and the bitmaps cover the differences.
     SplitBrainRecoverable,
-    /// Both went on; only an operator (or `always-asbp`) may choose.
+    /// Both diverged, and only the operator (or `always-asbp`) may choose the survivor.
     SplitBrain,
     /// Nothing in common.
     Unrelated,
@@ -67,7 +67,7 @@ impl Strategy {
     }
 }
 
-/// One row a rule: variant, number, name.
+/// Defines `Rule` from rows of variant and DRBD rule number.
 macro_rules! rules {
     ($($(#[$doc:meta])* $variant:ident $number:literal;)+) => {
         /// The rule that fired. `current`, `bitmap` and `history` are ours unless the peer's are named.
@@ -108,23 +108,23 @@ rules! {
     PeerMissedFinish 35;
     /// Mirror of 36.
     SelfLostSyncId 37;
-    /// Equal generations, nobody crashed as Primary.
+    /// Equal generations, and neither node crashed as Primary.
     EqualClean 40;
-    /// Equal generations, somebody crashed as Primary, and somebody is Primary now.
+    /// Equal generations, a node crashed as Primary, and a node is Primary now.
     PresentPrimary 41;
-    /// Equal generations, and somebody crashed as Primary: what was in flight there may differ.
+    /// Equal generations, and a node crashed as Primary, so blocks with writes in flight may differ.
     CrashedPrimary 40;
-    /// Our current is the peer's bitmap id: the peer went on from where we are.
+    /// Our current is the peer's bitmap id: the peer has changed data since our generation.
     BitmapPeer 50;
     /// As 50, but the peer's bitmap id is that of a resync whose beginning we missed. (DRBD finds it only while our current
     /// is also the youngest of the peer's history.)
     PeerStartedSync 51;
-    /// Not one of DRBD's: the peer's bitmap id is that of the resync whose end we reached, and our current is in its history or
-    /// we have not gone on since: it counts from there, although the peer never heard of the end before it went on.
+    /// Not in DRBD: the peer's bitmap id is that of a resync that we finished, and our current is in its history or
+    /// unchanged since. The peer missed the end of the resync and then changed data.
     PeerWentOn 52;
     /// Our current is in the peer's history.
     HistoryPeer 60;
-    /// The peer's current is our bitmap id: we went on from where the peer is.
+    /// The peer's current is our bitmap id: we have changed data since the peer's generation.
     BitmapSelf 70;
     /// As 70, but our bitmap id is that of a resync whose beginning the peer missed.
     SelfStartedSync 71;
@@ -132,18 +132,18 @@ rules! {
     SelfWentOn 72;
     /// The peer's current is in our history.
     HistorySelf 80;
-    /// Each side seems to descend from the other: no order of events makes such metadata. DRBD lets the first rule
-    /// win, by which both become target; here it is a split brain.
+    /// Each side appears to descend from the other, which no sequence of events produces. In DRBD the first rule wins
+    /// and both become target; here it is a split brain.
     Contradiction 100;
-    /// Both went on from the same generation.
+    /// Both sides diverged from the same generation.
     BitmapBoth 90;
-    /// Not one of DRBD's: as 90, but the peer has named a resync (that was to solve it) whose beginning we missed.
+    /// Not in DRBD: as 90, but the peer started a resync to resolve the split brain, and we missed the start.
     PeerStartedSolving 91;
     /// Mirror of 91.
     SelfStartedSolving 92;
     /// The histories have an entry in common (two empty ones count).
     HistoryBoth 100;
-    /// Not one of DRBD's: as 100, but what they have in common is a bitmap id, or what resyncs were named after.
+    /// Not in DRBD: as 100, but the common generation is a bitmap id, or one from which resync ids were derived.
     AncestorBoth 101;
     /// No rule matched.
     NothingInCommon 100;
@@ -155,15 +155,15 @@ impl fmt::Display for Rule {
     }
 }
 
-/// A lost packet that a rule found out about: what must be corrected before the resync (or its end) goes on.
+/// A UUID correction for a lost resync start or end packet, to apply before the resync continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repair {
     /// Rule 34: the resync we were source of is over. Our bitmap id moves into our history.
     OwnFinish,
     /// Rule 35: likewise at the peer; it corrects itself, we correct our copy of its tuple.
     PeerFinish,
-    /// Rules 51 and 91: the peer's start of a resync never reached us; undo it in our copy of its tuple, as it does itself.
-    /// Its bitmap counts from this generation.
+    /// Rules 51 and 91: we missed the peer's resync start. Undo it in our copy of its tuple, as the peer does itself.
+    /// Holds the bitmap id to restore.
     PeerStart(GenerationId),
     /// Rules 71 and 92: our start of a resync never reached the peer; undo it.
     OwnStart(GenerationId),
@@ -184,11 +184,11 @@ impl Repair {
     }
 }
 
-/// Takes back what the source did at the start of a resync: the bitmap id becomes what it was, the history closes up. The
-/// entry need not be the youngest, nor be there at all: the source may have gone on alone since.
+/// Undoes the source's rotation at a resync start: restores the bitmap id `parent` and removes it from the history. It
+/// may be at any position there, or missing, if the source has continued alone.
 fn undo_start(parent: GenerationId, bitmap: &mut GenerationId, history: &mut [GenerationId]) {
     let entry = history.iter().position(|id| id.same_as(parent));
-    // A derived id has its parent's flag; before version 96 it is random, and the parent is there.
+    // A derived id has its parent's flag. Before version 96 the id is random, and the parent is in the history.
     let derived = bitmap.masked().wrapping_sub(parent.masked()).is_multiple_of(GenerationId::SYNC_OFFSET);
     let named = entry.filter(|_| !derived).map_or(*bitmap, |entry| history[entry]);
     *bitmap = parent.with_primary_flag(named.primary_flag());
@@ -198,14 +198,14 @@ fn undo_start(parent: GenerationId, bitmap: &mut GenerationId, history: &mut [Ge
     }
 }
 
-/// What the identifiers say, and why.
+/// The result of comparing two tuples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// What is to be done.
+    /// The resync strategy.
     pub strategy: Strategy,
     /// The rule that fired.
     pub rule: Rule,
-    /// What must be corrected first.
+    /// The UUID correction to apply first, if any.
     pub repair: Option<Repair>,
 }
 

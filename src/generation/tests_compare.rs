@@ -1,4 +1,4 @@
-//! The ladder as a table, and what holds for any two tuples.
+//! Table tests of the comparison rules, and properties that hold for any two tuples.
 
 use super::*;
 use crate::model::generation_id::{GenerationId, GenerationSet};
@@ -77,7 +77,7 @@ fn equal_generations_need_no_resync_unless_somebody_crashed() {
 
 #[test]
 fn the_side_that_went_on_is_source() {
-    // The source went on alone while it did not know whether we had finished: its bitmap still counts from the resync.
+    // The source continued alone without knowing that we had finished, so its bitmap id is still the resync's.
     case([B, 0, D, C], [A, D, B, C], Strategy::TargetBitmap, Rule::PeerWentOn);
     case([A, D, B, C], [B, 0, D, C], Strategy::SourceBitmap, Rule::SelfWentOn);
     case([B, 0, 0, 0], [A, B, 0, 0], Strategy::TargetBitmap, Rule::BitmapPeer);
@@ -90,7 +90,7 @@ fn the_side_that_went_on_is_source() {
 fn a_target_that_was_done_is_known_by_its_resync_when_the_history_has_lost_it() {
     case([B, 0, D, C], [A, D, E, F], Strategy::TargetBitmap, Rule::PeerWentOn);
     case([A, D + OFFSET, D, E], [B, 0, D, C], Strategy::SourceBitmap, Rule::SelfWentOn);
-    // Not if it has gone on, too.
+    // Not if the target has also changed data.
     case([0x90, B, D, C], [A, D, E, F], Strategy::SplitBrain, Rule::AncestorBoth);
     // Nor if it was the source, and its target was forced.
     let taken_back = rotation::orphan_sync_id(GenerationId(B)).0;
@@ -121,7 +121,8 @@ fn a_lost_start_of_a_resync_is_taken_back() {
     let verdict = case([A, B + OFFSET, B, D], [B, 0, C, 0], Strategy::SourceBitmap, Rule::SelfStartedSync);
     assert_eq!(verdict.repair, Some(Repair::OwnStart(GenerationId(B))));
     case([B, 0, C, 0], [A, E, B, C], Strategy::TargetFull, Rule::HistoryPeer);
-    // The source went on alone, twice, after a start that nobody heard: its history has lost the parent.
+    // The source started two generations after a resync start that the target missed, so its history has lost the
+    // parent.
     case([B, 0, C, 0], [A, B + OFFSET, E, F], Strategy::TargetBitmap, Rule::PeerStartedSync);
     case([A, B + OFFSET, E, F], [B, 0, C, 0], Strategy::SourceBitmap, Rule::SelfStartedSync);
     // Three tries, of which the target's disk knows the first.
@@ -140,7 +141,7 @@ fn both_went_on_is_a_split_brain() {
     case([A, C | 1, 0, 0], [B, C, 0, 0], Strategy::SplitBrainRecoverable, Rule::BitmapBoth);
     case([A, C, D, E], [B, F, E, 0], Strategy::SplitBrain, Rule::HistoryBoth);
     case([A, C, D, 0], [B, F, E, 0], Strategy::SplitBrain, Rule::HistoryBoth);
-    // The source of D's end never heard of it and went on; then the target was promoted too.
+    // The source missed the end of resync D and continued; then the target was promoted too.
     case([A, D, E, C], [B, C, D, F], Strategy::SplitBrain, Rule::AncestorBoth);
     case([A, 0, C, D], [B, 0, E, F], Strategy::Unrelated, Rule::NothingInCommon);
     case([A, 4, C, D], [B, 4, E, F], Strategy::SplitBrainRecoverable, Rule::BitmapBoth);

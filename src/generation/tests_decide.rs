@@ -19,7 +19,7 @@ fn older() -> Tuple {
     tuple([0xb0, 0, 0, 0])
 }
 
-/// Two sides that both went on from 0xc0.
+/// Two tuples that both diverged from 0xc0.
 fn split() -> (Tuple, Tuple) {
     (tuple([0xa0, 0xc0, 0, 0]), tuple([0xb0, 0xc0, 0, 0]))
 }
@@ -147,7 +147,7 @@ fn always_asbp_solves_by_full_resync_what_bitmaps_do_not_cover() {
     assert_eq!(decision.sentence(), "Split-Brain detected, 0 primaries, automatically solved. Sync from this node");
 }
 
-/// Tuples that reach every rung, with every combination of flags, roles, disks that a handshake may see.
+/// Covers every rule, with every combination of flags, roles and disk states that a handshake may see.
 #[test]
 fn both_sides_decide_the_opposite() {
     const OFFSET: u64 = 1 << 48;

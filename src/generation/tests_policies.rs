@@ -60,7 +60,7 @@ fn mirrored(policies: Policies) -> Policies {
     Policies { none, ..policies }
 }
 
-/// Everything is copied where the bitmaps do not count from the same generation.
+/// One node's decision, as a word of the table. Checks that the resync is full exactly when the bitmap ids differ.
 fn survivor(own: &Tuple, peer: &Tuple, context: &Context, policies: &Policies) -> &'static str {
     let decision = decide(compare(own, peer, context), (own, GOOD), (peer, GOOD), context, policies);
     assert!(decision.split_brain, "{own} {peer}");
@@ -74,8 +74,7 @@ fn survivor(own: &Tuple, peer: &Tuple, context: &Context, policies: &Policies) -
     }
 }
 
-/// What one of both nodes says of itself, of what both together do: the one that loses is demoted, the one that refuses
-/// ends the connection for both.
+/// Combines both nodes' decisions into one table cell. A refusal by either node ends the connection for both.
 fn together(here: &str, there: &str) -> &'static str {
     match (here, there) {
         ("nobody", _) | (_, "nobody") => "nobody",
@@ -87,7 +86,7 @@ fn together(here: &str, there: &str) -> &'static str {
     }
 }
 
-/// Plays every cell on both nodes, whose bitmaps count from `parents`. `kept` is what comes out where the table has that word.
+/// Checks every cell on both nodes, with the bitmap ids `parents`. `kept` maps a cell to the expected result.
 fn check_table(parents: [u64; 2], always: bool, kept: fn(&str) -> &str) {
     let mut rows = 0;
     for line in TABLE.lines().filter(|line| !line.starts_with('#')) {
@@ -126,7 +125,7 @@ fn every_row_of_the_table_holds_on_both_nodes() {
     check_table([0xc0, 0xc0], false, |word| word);
 }
 
-/// Both know the generation 0xe0, but went on from it in steps: no bitmap names all that differs.
+/// Both have 0xe0 in their history, but different bitmap ids, so the bitmaps do not cover all differences.
 #[test]
 fn always_asbp_holds_every_row_where_the_bitmaps_have_no_common_generation() {
     check_table([0xc0, 0xd0], true, |word| word);

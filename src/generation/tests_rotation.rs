@@ -1,4 +1,4 @@
-//! Lives of two disks, told by their identifiers.
+//! Scenarios that follow the UUIDs of two disks through sequences of events.
 
 use super::tests_compare::CONTEXT;
 use super::*;
@@ -120,7 +120,7 @@ fn a_target_that_hears_of_no_start_is_recognised_however_often_that_happens() {
     for (mut source, target) in pairs() {
         source.lose_peer(0x2000);
         start_resync(&mut source, &mut target.clone());
-        // The source may have lost a target at the end of a resync: it goes on under new generations.
+        // The source may have lost a target at the end of a resync, so it starts new generations.
         for random in [0x3000, 0x4000, 0x5000] {
             new_current(&mut source.set, source.peer, random, true, source.rules);
             let (strategy, _) = strategy(&source, &target);

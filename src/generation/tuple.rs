@@ -1,4 +1,4 @@
-//! What one side tells the other about its data, and what both know about the connection.
+//! The inputs of the UUID comparison: each node's UUIDs and flags, and the facts about the connection that both know.
 
 use std::fmt;
 
@@ -10,9 +10,10 @@ use crate::model::state::{DiskState, Role};
 pub struct Tuple {
     /// The generation of the data.
     pub current: GenerationId,
-    /// The generation the other side had when this side's bitmap began to count; none while nothing diverged.
+    /// The bitmap UUID: the other side's generation when this side's bitmap started tracking changes. Empty while in
+    /// sync.
     pub bitmap: GenerationId,
-    /// Generations this side once had, youngest first.
+    /// Earlier generations of this side, newest first.
     pub history: [GenerationId; 2],
     /// Set bits in this side's bitmap for the other.
     pub changed_blocks: u64,
@@ -27,7 +28,7 @@ pub struct Tuple {
 }
 
 impl Tuple {
-    /// The disk state that counts in a handshake: while a disk is being attached, what it is going to be.
+    /// The disk state to use in a handshake: for a Negotiating disk, the state that it will have once attached.
     #[must_use]
     pub fn settled(&self, disk: DiskState) -> DiskState {
         match (disk, self.inconsistent) {
@@ -73,7 +74,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// How the peer sees it.
+    /// The same context from the peer's point of view.
     #[must_use]
     pub fn mirrored(self) -> Self {
         Self { role: self.peer_role, peer_role: self.role, resolve: !self.resolve, ..self }

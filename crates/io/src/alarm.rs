@@ -1,7 +1,7 @@
-//! A timer of the kernel's, for tasks that wake again and again as long as the daemon runs.
+//! A `timerfd` timer for tasks that wake periodically for the daemon's whole lifetime.
 //!
-//! The runtime's own timers wake a thread twice for a wait of more than 64 ms, and a second thread whenever they are set. Being woken is
-//! all that an idle daemon costs.
+//! Tokio's timers wake a thread twice for a wait of more than 64 ms, and wake a second thread whenever they are set.
+//! Wakeups are the only CPU cost of an idle daemon.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -13,14 +13,14 @@ use tokio::io::unix::AsyncFd;
 use super::clock;
 use shimai_model::time::Instant;
 
-/// A deadline that has passed is waited for so long: who keeps asking for it lets others run.
+/// The minimum wait, so that a task that keeps passing an expired deadline still yields to others.
 const WAIT_LEAST: Duration = Duration::from_millis(1);
 
-/// The timer. It goes by [`clock::now`].
+/// An async one-shot timer on the clock of [`clock::now`].
 #[derive(Debug)]
 pub struct Alarm {
     timer: AsyncFd<Timer>,
-    /// What was asked for, and when the timer rings for that.
+    /// The requested deadline, and when the timer actually expires.
     set: Option<(Instant, Instant)>,
 }
 
@@ -34,19 +34,19 @@ impl AsRawFd for Timer {
 }
 
 impl Alarm {
-    /// One that is not set.
+    /// Creates an unarmed timer.
     ///
     /// # Errors
-    /// The system has no descriptor left.
+    /// No file descriptor is available.
     ///
     /// # Panics
-    /// Outside of a runtime with I/O.
+    /// Outside of a runtime with I/O enabled.
     pub fn new() -> io::Result<Self> {
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?;
         Ok(Self { timer: awaited(Timer(timer))?, set: None })
     }
 
-    /// Waits until then. It may be given up at any time, and asking for the same instant again costs nothing.
+    /// Waits until `deadline`. Cancel-safe; waiting for the same deadline again does not rearm the timer.
     pub async fn at(&mut self, deadline: Instant) {
         let end = match self.set {
             Some((asked, end)) if asked == deadline => end,
@@ -72,7 +72,7 @@ impl Alarm {
     }
 }
 
-/// A descriptor that a task can wait for.
+/// Registers a descriptor with tokio so that a task can await its readiness.
 ///
 /// # Errors
 /// The runtime cannot watch it.

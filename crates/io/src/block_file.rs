@@ -1,13 +1,14 @@
-//! A backing store: a block device or a regular file, opened once, locked, and measured.
+//! A backing store: a block device or regular file, with its lock and geometry.
 //!
-//! The descriptor that does the I/O carries the lock (`flock`, on a block device O_EXCL as well; of a store that several
-//! volumes share, a range of bytes, and O_EXCL is the whole process's). That matters after a crash: writes that a killed daemon left in its ring reach the disk later, and the lock of the descriptor they use is
-//! held until then. So whoever has the lock knows that nobody else's write is still to come.
+//! The descriptor that does the I/O holds the lock: `flock`, plus O_EXCL on a block device. If several volumes share a
+//! store, each locks a byte range and the process holds one O_EXCL for all. Writes that a killed daemon left in its
+//! ring can reach the disk later, and their descriptor keeps the lock until then. Acquiring the lock therefore proves
+//! that no earlier owner has writes pending.
 //!
-//! With `direct` the page cache is bypassed where the file system can do that; [`BlockFile::is_direct`] says. The two
-//! ways must never be mixed on one file.
+//! With `direct`, the page cache is bypassed if the file system supports it; see [`BlockFile::is_direct`]. Direct and
+//! buffered I/O must never be mixed on one file.
 //!
-//! Not here: transfers of the data path (`ring`); what is here is synchronous and for small, rare work.
+//! The I/O here is synchronous, for small and rare transfers. The data path uses `ring`.
 
 use std::io;
 use std::ops::Range;
@@ -23,7 +24,7 @@ use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
 use super::{holes, in_use};
 
-/// How often a lock is asked for while waiting. (`flock` can only block without a limit.)
+/// The polling interval while waiting for a lock. (A blocking `flock` has no timeout.)
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a store that is in use is tried again.
@@ -37,32 +38,32 @@ pub enum Create {
     Never,
     /// Make a regular file of this many bytes, sparse; an existing one is left as it is.
     IfMissing {
-        /// Its length.
+        /// The file size in bytes.
         bytes: u64,
     },
     /// As `IfMissing`, but fail if the path exists.
     New {
-        /// Its length.
+        /// The file size in bytes.
         bytes: u64,
     },
 }
 
-/// What of a store its opener wants for itself.
+/// The part of a store that the opener locks for its exclusive use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Claim {
-    /// All of it.
+    /// The whole store.
     #[default]
     Whole,
-    /// Some bytes of it; others have claims on the rest.
+    /// A byte range. Other volumes may claim the rest.
     Part {
         /// The first byte.
         start: u64,
-        /// How many there are.
+        /// The length in bytes.
         bytes: u64,
     },
 }
 
-/// How to open.
+/// Options for opening a `BlockFile`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mode {
     /// Refuse writes.
@@ -75,10 +76,10 @@ pub struct Mode {
     pub claim: Claim,
 }
 
-/// Which transfers through the page cache a ring gives to another thread, although they only copy.
+/// The buffered transfers that io_uring hands to a kernel worker thread, although they only copy memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Punted {
-    /// None that are known of.
+    /// No such transfers are known.
     #[default]
     None,
     /// Writes (ext4).
@@ -87,10 +88,10 @@ pub enum Punted {
     All,
 }
 
-/// Who holds a lock.
+/// The process that holds a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// The process, as seen from here.
+    /// The process id, in this PID namespace.
     pub process: i32,
     /// The name of its program, if it could be found.
     pub name: Option<String>,
@@ -111,25 +112,25 @@ pub enum BlockFileError {
     /// A system call failed.
     #[error("{path}: cannot {action}: {source}", path = path.display())]
     System {
-        /// Which file.
+        /// The path of the store.
         path: PathBuf,
         /// What was attempted.
         action: &'static str,
-        /// Why not.
+        /// The OS error.
         source: io::Error,
     },
-    /// Somebody else has it.
+    /// Another user has locked the store or opened it exclusively.
     #[error("{path}: in use{}", holder.as_ref().map(|holder| format!(" by {holder}")).unwrap_or_default(), path = path.display())]
     Locked {
-        /// Which file.
+        /// The path of the store.
         path: PathBuf,
-        /// Who, if that could be found.
+        /// The lock holder, if known.
         holder: Option<Holder>,
     },
-    /// Somebody else has the part that was asked for. The kernel does not say who.
+    /// Another user has locked the requested byte range. The kernel does not report the holder.
     #[error("{path}: bytes {start} to {end} are in use by another program or volume", path = path.display())]
     PartLocked {
-        /// Which file.
+        /// The path of the store.
         path: PathBuf,
         /// The first byte.
         start: u64,
@@ -139,13 +140,13 @@ pub enum BlockFileError {
     /// It is a directory, a pipe or the like.
     #[error("{path}: neither a regular file nor a block device", path = path.display())]
     WrongKind {
-        /// Which file.
+        /// The path that was opened.
         path: PathBuf,
     },
 }
 
 impl BlockFileError {
-    /// Whether somebody else has it, who may let it go.
+    /// Whether the error is a lock conflict, so that a retry may succeed.
     #[must_use]
     pub const fn is_locked(&self) -> bool {
         matches!(self, Self::Locked { .. } | Self::PartLocked { .. })
@@ -166,7 +167,7 @@ pub struct BlockFile {
     geometry: Geometry,
     mode: Mode,
     is_direct: bool,
-    /// Keeps others away from a block device of which a part is claimed.
+    /// The process-wide O_EXCL claim on a block device of which only a range is locked.
     _exclusive: Option<Exclusive>,
 }
 
@@ -178,7 +179,7 @@ impl BlockFile {
     pub fn open(path: impl AsRef<Path>, mode: Mode) -> Result<Self, BlockFileError> {
         let path = path.as_ref();
         let fail = |action| move |source| BlockFileError::System { path: path.to_owned(), action, source };
-        // Asked before opening: to open a pipe would wait for its writer.
+        // Check before opening, because opening a FIFO would block until it has a writer.
         if std::fs::metadata(path).is_ok_and(|status| !is_store(status.file_type())) {
             return Err(BlockFileError::WrongKind { path: path.to_owned() });
         }
@@ -217,11 +218,11 @@ impl BlockFile {
         Err(file.fail("open", io::Error::new(io::ErrorKind::ResourceBusy, format!("it is in use by {user}"))))
     }
 
-    /// Locks what is [claimed](Mode::claim) for as long as the descriptor is open. A part is locked by itself, under a lock
-    /// on the whole that those of other parts share: who claims the whole and who claims a part exclude each other.
+    /// Locks the [claimed](Mode::claim) range until the descriptor is closed. A partial claim takes a range lock plus a
+    /// shared `flock`, so that partial and whole-store claims exclude each other.
     ///
     /// # Errors
-    /// Somebody else has it.
+    /// Another user holds a conflicting lock.
     pub fn lock(&self) -> Result<(), BlockFileError> {
         match self.mode.claim {
             Claim::Whole => self.lock_whole(libc::LOCK_EX),
@@ -235,15 +236,15 @@ impl BlockFile {
     fn lock_part(&self, start: u64, bytes: u64) -> Result<(), BlockFileError> {
         let field = |value: u64| libc::off_t::try_from(value).unwrap_or(libc::off_t::MAX);
         let lock = libc::flock {
-            // The kernel gives an exclusive lock only to who may write; readers share, and exclude writers.
+            // An exclusive lock needs write access. Readers take a shared lock, which still excludes writers.
             l_type: if self.mode.read_only { libc::F_RDLCK } else { libc::F_WRLCK } as libc::c_short,
             l_whence: libc::SEEK_SET as libc::c_short,
             l_start: field(start),
             l_len: field(bytes),
             l_pid: 0,
         };
-        // Of the open file, not of the process: one process may run several volumes, and what its ring still holds after
-        // its death keeps the lock.
+        // Use an open-file-description lock, not a process lock: one process may run several volumes, and I/O still in
+        // its ring after it dies must keep the lock.
         match nix::fcntl::fcntl(&self.descriptor, nix::fcntl::FcntlArg::F_OFD_SETLK(&lock)) {
             Ok(_) => Ok(()),
             Err(nix::errno::Errno::EAGAIN | nix::errno::Errno::EACCES) => {
@@ -264,11 +265,11 @@ impl BlockFile {
         }
     }
 
-    /// Takes the exclusive lock, waiting for at most `timeout` until whoever has it is gone: a daemon that was killed
-    /// holds it until the last of its writes has reached the disk. Blocks the thread.
+    /// Takes the lock, blocking the thread for at most `timeout`. A killed daemon holds the lock until its last write
+    /// has reached the disk.
     ///
     /// # Errors
-    /// Somebody else still has it.
+    /// The lock is still held after the timeout.
     pub fn wait_for_lock(&self, timeout: Duration) -> Result<(), BlockFileError> {
         let deadline = super::clock::now() + timeout;
         loop {
@@ -281,28 +282,28 @@ impl BlockFile {
         }
     }
 
-    /// Where it was opened.
+    /// The path that was opened.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What operations on a ring name it by.
+    /// The descriptor to use in ring operations.
     #[must_use]
     pub fn descriptor(&self) -> &Descriptor {
         &self.descriptor
     }
 
-    /// How many bytes it had when it was opened.
+    /// The size in bytes when the store was opened.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.geometry.size
     }
 
-    /// How many bytes it has now.
+    /// Queries the current size in bytes.
     ///
     /// # Errors
-    /// It does not say.
+    /// The system call fails.
     pub fn measure_size(&self) -> Result<u64, BlockFileError> {
         geometry::size_of(&self.descriptor).map_err(|error| self.fail("measure", error))
     }
@@ -320,13 +321,13 @@ impl BlockFile {
         self.geometry.logical_block
     }
 
-    /// What offsets and lengths must be multiples of: the logical block when direct, 1 otherwise.
+    /// The required alignment of offsets and lengths: the logical block with O_DIRECT, otherwise 1.
     #[must_use]
     pub fn offset_alignment(&self) -> u32 {
         self.geometry.alignment.offset
     }
 
-    /// What memory addresses must be multiples of.
+    /// The required alignment of memory addresses.
     #[must_use]
     pub fn memory_alignment(&self) -> u32 {
         self.geometry.alignment.memory
@@ -344,7 +345,7 @@ impl BlockFile {
         self.geometry.is_rotational
     }
 
-    /// Whether a range can be given back so that it reads as zeroes, without writing them.
+    /// Whether a range can be deallocated so that it reads as zeroes, without writing them.
     #[must_use]
     pub fn supports_discard(&self) -> bool {
         self.geometry.supports_discard
@@ -356,11 +357,11 @@ impl BlockFile {
         self.is_direct
     }
 
-    /// What is cheaper as a plain system call.
+    /// The transfers that io_uring would hand to a worker thread on this store. They are cheaper as plain system calls.
     #[must_use]
     pub fn punted(&self) -> Punted {
         match statfs::fstatfs(&self.descriptor).map(|it| it.filesystem_type()) {
-            // The node of a device lies on a tmpfs.
+            // `fstatfs` would report the tmpfs that holds the device node.
             _ if self.is_block_device() => Punted::None,
             Ok(statfs::TMPFS_MAGIC) => Punted::All,
             Ok(statfs::EXT4_SUPER_MAGIC) if !self.is_direct => Punted::Writes,
@@ -368,11 +369,11 @@ impl BlockFile {
         }
     }
 
-    /// Drops what the page cache holds of a file whose transfers bypass it: every write would look for it there first, which
-    /// costs several times the write itself. (Whoever made the file, a copy or a restore, left it there.)
+    /// Evicts an O_DIRECT file's pages from the page cache, where a copy or restore may have left them. Otherwise every
+    /// write looks them up first, which costs several times the write itself.
     ///
     /// # Errors
-    /// The disk's.
+    /// An I/O error.
     pub fn leave_page_cache(&self) -> Result<(), BlockFileError> {
         if !self.is_direct || self.is_block_device() {
             return Ok(());
@@ -386,31 +387,31 @@ impl BlockFile {
         }
     }
 
-    /// Reads exactly `bytes.len()` bytes. When direct, everything must be aligned.
+    /// Reads exactly `bytes.len()` bytes. With O_DIRECT, buffer and offset must be aligned.
     ///
     /// # Errors
-    /// The disk's, or the end of the file.
+    /// An I/O error, or end of file.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<(), BlockFileError> {
         self.check_alignment(bytes, offset)
             .and_then(|()| self.with_file(|file| file.read_exact_at(bytes, offset)))
             .map_err(|error| self.fail("read", error))
     }
 
-    /// Writes all bytes. When direct, everything must be aligned.
+    /// Writes all bytes. With O_DIRECT, buffer and offset must be aligned.
     ///
     /// # Errors
-    /// The disk's.
+    /// An I/O error.
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), BlockFileError> {
         self.check_alignment(bytes, offset)
             .and_then(|()| self.with_file(|file| file.write_all_at(bytes, offset)))
             .map_err(|error| self.fail("write", error))
     }
 
-    /// The next range at or after `offset` that a file system keeps data for: what lies before it, and behind the last one,
-    /// was never written and reads as zero. All of a block device is data, since it does not tell.
+    /// The next allocated range at or after `offset`, or `None` if only a hole follows. Holes read as zeroes. A block
+    /// device does not report holes, so all of it counts as data.
     ///
     /// # Errors
-    /// The file system's.
+    /// `lseek` fails.
     pub fn next_data(&self, offset: u64) -> Result<Option<Range<u64>>, BlockFileError> {
         use nix::unistd::Whence;
         let size = self.size();
@@ -428,7 +429,7 @@ impl BlockFile {
         Ok(Some(start..seek(start, Whence::SeekHole)?.unwrap_or(size)))
     }
 
-    /// Whether a file system says that it keeps no data for any of these bytes.
+    /// Whether the file system reports the whole range as a hole.
     #[must_use]
     pub fn is_hole(&self, bytes: &Range<u64>) -> bool {
         let next = || holes::seek(&self.descriptor, bytes.start, nix::unistd::Whence::SeekData);
@@ -438,7 +439,7 @@ impl BlockFile {
     /// Makes all completed writes durable.
     ///
     /// # Errors
-    /// The disk's; then it is unknown which writes are durable.
+    /// An I/O error. It is then unknown which writes are durable.
     pub fn sync(&self) -> Result<(), BlockFileError> {
         self.with_file(std::fs::File::sync_data).map_err(|error| self.fail("sync", error))
     }

@@ -1,25 +1,25 @@
-//! Aligned memory that is used again: buffers for one operation, and chunks that a stream is received into.
+//! Pooled, aligned memory: buffers for single operations, and chunks for receiving a stream.
 //!
-//! Allocating per request costs one and a half to two times the CPU of a pooled buffer, and O_DIRECT wants alignment;
-//! so all payload memory comes from a [`BufferPool`] of 4096-aligned blocks in size classes. A block has one owner
-//! ([`AlignedBuffer`]) until it is frozen into [`Bytes`]; when the last of these is dropped, on whatever thread, the
-//! block goes back to its pool.
+//! Allocating per request costs 1.5 to 2 times the CPU of a pooled buffer, and O_DIRECT needs alignment. All payload
+//! memory therefore comes from a [`BufferPool`] of 4096-aligned blocks in size classes. A block has one owner
+//! ([`AlignedBuffer`]) until it is frozen into [`Bytes`]. It returns to its pool when the last of those is dropped, on
+//! any thread.
 //!
-//! Small blocks come from the allocator. Large ones are mapped: their pages take no memory before something is put into
-//! them, so a client that only announces a large payload costs nothing. A few are kept, because to have the kernel make
-//! and zero the pages again costs more than all else that is done with a payload.
+//! Small blocks come from the allocator. Large ones are mapped, so their pages use no memory until written, and a
+//! client that only announces a large payload costs nothing. A few large blocks are cached, because faulting in zeroed
+//! pages again costs more than all other processing of a payload.
 //!
-//! A [`Chunk`] is the receiving side:
+//! A [`Chunk`] is a receive buffer:
 //!
 //! ```text
 //! 0                    filled                     limit              capacity
-//! | received: shared,   | the next receive: the    | nobody's          |
+//! | received: shared,   | the next receive: the    | unused            |
 //! | handed out as Bytes | kernel's while in flight |                   |
 //! ```
 //!
-//! Invariants: memory is initialised from the beginning (zeroed when allocated), so no byte is ever undefined; a byte of
-//! a chunk is written before `filled` passes it and never after, so slices handed out are immutable.
-//! A small slice keeps its whole chunk alive: who keeps bytes for long copies them.
+//! Invariants: memory is zeroed on allocation, so it is always initialised. A chunk's bytes are never written once
+//! `filled` has passed them, so slices are immutable. A small slice keeps its whole chunk alive: copy bytes that are
+//! kept for long.
 
 mod memory;
 
@@ -35,7 +35,7 @@ use self::memory::{LARGE_BYTES, Memory};
 /// Alignment of every buffer's start: a page, and the largest logical block there is.
 pub const ALIGNMENT: usize = 4096;
 
-/// What a stream is received into at once. Larger gained nothing in measurement, smaller cost system calls.
+/// The size of a stream's receive buffer. In measurements, larger gained nothing and smaller cost more system calls.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// Sizes that are kept for reuse, up to the longest request that clients usually make. What is larger is mapped and unmapped each time.
@@ -46,7 +46,7 @@ const CLASS_BYTES: [usize; 10] =
 /// resource can have in flight.
 const CACHED_BYTES_MAX: usize = 64 << 20;
 
-/// How much of that in large blocks, besides: four of the largest, which is a queue of them.
+/// The additional limit for free large blocks: four of the largest size, enough for a queue of such requests.
 const LARGE_CACHED_BYTES_MAX: usize = 128 << 20;
 
 /// A source of aligned buffers. Clones share the free lists.
@@ -65,11 +65,11 @@ struct Shared {
 #[derive(Default)]
 struct Class {
     free: Vec<Memory>,
-    /// The fewest there were since the last [`BufferPool::trim`]: so many nobody has needed.
+    /// The minimum length of `free` since the last [`BufferPool::trim`]. That many blocks were never used.
     least: usize,
 }
 
-/// How much is kept, and how much may be.
+/// The number of cached bytes, and its limit.
 struct Cached {
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -111,7 +111,7 @@ impl BufferPool {
         Self { shared: Arc::new(Shared { classes, small: Cached::new(small), large: Cached::new(large) }) }
     }
 
-    /// A buffer of `len` bytes whose contents are whatever was there.
+    /// Returns a buffer of `len` bytes, which may hold data from an earlier use.
     #[must_use]
     pub fn take(&self, len: usize) -> AlignedBuffer {
         let memory = match class_of(len) {
@@ -149,7 +149,7 @@ impl BufferPool {
         Chunk { memory: Arc::new(self.take(capacity)), filled: 0, view: None }
     }
 
-    /// Gives back what nobody has needed since this was called last: what a burst has left behind.
+    /// Frees the cached blocks that were not used since the previous call, such as those left by a burst.
     pub fn trim(&self) {
         for class in 0..CLASS_BYTES.len() {
             let mut of = self.shared.class(class);
@@ -217,7 +217,7 @@ pub struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// How long it may become.
+    /// The maximum length for `resize`.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.memory.as_ref().map_or(0, |memory| memory.capacity)
@@ -238,7 +238,7 @@ impl AlignedBuffer {
         Bytes::from_owner(self)
     }
 
-    /// Where the bytes begin. Stays the same while the buffer is moved.
+    /// The address of the first byte. It does not change when the buffer is moved.
     pub(crate) fn start(&self) -> *mut u8 {
         self.memory.as_ref().map_or(std::ptr::null_mut(), |memory| memory.start.as_ptr())
     }
@@ -249,8 +249,8 @@ impl Deref for AlignedBuffer {
 
     fn deref(&self) -> &[u8] {
         let Some(memory) = &self.memory else { return &[] };
-        // SAFETY: `len` is within the allocation, all of it is initialised, and `self` is borrowed. A buffer that the
-        // kernel is writing into is inside the ring, where nobody can borrow it.
+        // SAFETY: `len` is within the allocation, all of it is initialised, and `self` is borrowed. While the kernel
+        // writes into a buffer, the ring owns it and it cannot be borrowed.
         unsafe { std::slice::from_raw_parts(memory.start.as_ptr(), self.len) }
     }
 }
@@ -285,7 +285,7 @@ impl Drop for AlignedBuffer {
 
 /// A buffer that a stream is received into piece by piece, while what came before is already in use.
 pub struct Chunk {
-    /// Shared with every `Bytes` handed out; nobody makes a slice of it beyond `filled`.
+    /// Shared with every `Bytes` handed out. No slice of it extends beyond `filled`.
     memory: Arc<AlignedBuffer>,
     /// Bytes received. Those before it never change again.
     filled: usize,
@@ -301,14 +301,14 @@ struct Prefix {
 
 impl AsRef<[u8]> for Prefix {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: the first `len` bytes have been received, `filled` never goes back while a `Prefix` exists (`rewind`
-        // checks), and whoever receives writes only beyond `filled`. So nobody writes to these bytes any more.
+        // SAFETY: the first `len` bytes have been received, `filled` never decreases while a `Prefix` exists (`rewind`
+        // checks), and receives write only beyond `filled`. So these bytes are never written again.
         unsafe { std::slice::from_raw_parts(self.memory.start(), self.len) }
     }
 }
 
 impl Chunk {
-    /// How many bytes it can take in all.
+    /// The total size in bytes.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.memory.len
@@ -326,7 +326,7 @@ impl Chunk {
         self.capacity() - self.filled
     }
 
-    /// What has been received.
+    /// The bytes received so far.
     #[must_use]
     pub fn received(&self) -> &[u8] {
         // SAFETY: as for `Prefix`; the borrow keeps the chunk out of the ring.
@@ -366,7 +366,7 @@ impl Chunk {
         self.filled += count;
     }
 
-    /// Empties the chunk, if no bytes of it are in use any more; whether that was so.
+    /// Empties the chunk unless a slice of it is still in use. Returns whether it did.
     #[must_use]
     pub fn rewind(&mut self) -> bool {
         self.view = None;
@@ -453,7 +453,7 @@ mod tests {
         assert_eq!(pool.cached_bytes(), 0);
     }
 
-    /// Which pages of a buffer take memory.
+    /// Counts the buffer's resident pages.
     fn resident_pages(buffer: &AlignedBuffer) -> usize {
         let mut pages = vec![0_u8; buffer.capacity() / ALIGNMENT];
         // SAFETY: the range is a mapping of ours, and there is a byte for each page of it.
@@ -468,7 +468,7 @@ mod tests {
         let mut buffer = pool.take(32 << 20);
         assert_eq!(resident_pages(&buffer), 0);
         buffer[5 << 20] = 1;
-        // (A huge page, where the kernel likes those.)
+        // The kernel may have used a huge page.
         assert!((1..=512).contains(&resident_pages(&buffer)), "{}", resident_pages(&buffer));
         assert!(buffer[..5 << 20].iter().all(|byte| *byte == 0));
     }

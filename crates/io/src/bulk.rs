@@ -33,31 +33,31 @@ const DEPTH: usize = 8;
 /// What can go wrong with bulk work.
 #[derive(Debug, thiserror::Error)]
 pub enum BulkError {
-    /// There is no runtime to be had.
+    /// The async runtime cannot be created.
     #[error("io_uring cannot be set up: {0}")]
     Setup(#[source] io::Error),
     /// A transfer failed.
     #[error("{path}: cannot {action} at byte {offset}: {source}")]
     Transfer {
-        /// Which file.
+        /// The path of the store.
         path: String,
         /// What was attempted.
         action: &'static str,
-        /// Where.
+        /// The byte offset of the transfer.
         offset: u64,
-        /// Why not.
+        /// The OS error.
         source: io::Error,
     },
     /// The range is not made of whole units of the store.
     #[error("{path}: bytes {start} to {end} are not aligned to {alignment}")]
     Unaligned {
-        /// Which file.
+        /// The path of the store.
         path: String,
         /// First byte.
         start: u64,
         /// Byte after the last one.
         end: u64,
-        /// What both must be multiples of.
+        /// The required alignment of `start` and `end`.
         alignment: u32,
     },
 }
@@ -86,7 +86,7 @@ tokio::task_local! {
 /// Reads a whole range into one buffer.
 ///
 /// # Errors
-/// The disk's, or the end of the file.
+/// An I/O error, or end of file.
 pub async fn read_range(file: &BlockFile, range: Range<u64>) -> Result<AlignedBuffer, BulkError> {
     let len = usize::try_from(range.end.saturating_sub(range.start)).unwrap_or(usize::MAX);
     let mut whole = BufferPool::with_limit(0).take(len);
@@ -100,10 +100,10 @@ pub async fn read_range(file: &BlockFile, range: Range<u64>) -> Result<AlignedBu
     Ok(whole)
 }
 
-/// Reads a range piece by piece, in order, until `visit` says false. A piece has at most 1 MiB.
+/// Passes a range to `visit` in order, in pieces of at most 1 MiB, until it returns false.
 ///
 /// # Errors
-/// The disk's, or the end of the file.
+/// An I/O error, or end of file.
 pub async fn read_pieces(
     file: &BlockFile,
     range: Range<u64>,
@@ -118,10 +118,10 @@ pub async fn read_pieces(
     pieces(range, read, |offset, buffer| visit(offset, &buffer)).await
 }
 
-/// Writes bytes from `offset`.
+/// Writes `bytes` at `offset`.
 ///
 /// # Errors
-/// The disk's.
+/// An I/O error.
 pub async fn write_range(file: &BlockFile, offset: u64, bytes: Bytes) -> Result<(), BulkError> {
     let range = offset..offset.saturating_add(bytes.len() as u64);
     let opened = Opened::new(file, &range)?;
@@ -138,10 +138,10 @@ pub async fn write_range(file: &BlockFile, offset: u64, bytes: Bytes) -> Result<
     pieces(range, write, |_, ()| true).await
 }
 
-/// Makes a range read as zeroes: by the file system if it can, else by writing.
+/// Zeroes a range with `fallocate` if supported, otherwise by writing.
 ///
 /// # Errors
-/// The disk's.
+/// An I/O error.
 pub async fn zero_range(file: &BlockFile, range: Range<u64>) -> Result<(), BulkError> {
     let opened = Opened::new(file, &range)?;
     if range.is_empty() {
@@ -163,7 +163,7 @@ pub async fn zero_range(file: &BlockFile, range: Range<u64>) -> Result<(), BulkE
 /// Makes completed writes durable.
 ///
 /// # Errors
-/// The disk's.
+/// An I/O error.
 pub async fn sync(file: &BlockFile) -> Result<(), BulkError> {
     let opened = Opened::new(file, &(0..0))?;
     opened.file.sync_data().await.map_err(|source| opened.fail("sync", 0, source))
@@ -197,13 +197,13 @@ where
                 goes_on = false;
                 result = result.and(Err(error));
             }
-            // Nobody aborts these tasks, so this is a panic in one of them: a bug of ours.
+            // These tasks are never aborted, so the task panicked.
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
 }
 
-/// A file of the runtime, sharing the store's open file and so its lock and flags.
+/// An async handle that shares the store's open file description, and so its lock and flags.
 #[derive(Clone)]
 struct Opened {
     file: Rc<File>,
@@ -240,7 +240,7 @@ impl Opened {
     }
 }
 
-/// A length within one piece or one buffer in memory.
+/// Converts an offset or length within an in-memory buffer to `usize`.
 fn position(bytes: u64) -> usize {
     usize::try_from(bytes).expect("what is in memory has a length in memory")
 }

@@ -16,18 +16,20 @@ const ROOTS: [&str; 2] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"];
 
 const PROCESSES: &str = "cgroup.procs";
 
-/// A group directly below that of this process. It need not exist.
+/// A child cgroup of this process's cgroup. It need not exist.
 #[derive(Clone, Debug)]
 pub struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// One of the groups of whoever has that folder; several owners may run in one group. `None` where no hierarchy is mounted.
+    /// The cgroup `name` of the owner identified by the directory `owner`; several owners may share a parent cgroup.
+    /// `None` if no v2 hierarchy is mounted.
     #[must_use]
     pub fn of(owner: &Path, name: &str) -> Option<Self> {
         Some(Self(own_folder()?.join(prefix(owner) + &name.replace('/', "_"))))
     }
 
-    /// Kills all that is in the groups of an owner that has ended, and removes them. It waits a second for each, at most.
+    /// Kills all processes in the cgroups of an owner that has exited, and removes the cgroups. Waits at most a second
+    /// for each.
     #[expect(clippy::disallowed_methods, reason = "others' children cannot be waited for")]
     pub fn clear_all_of(owner: &Path) {
         let entries = own_folder().and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
@@ -42,28 +44,28 @@ impl Cgroup {
         }
     }
 
-    /// Moves this process into it, and so all that it starts from now on.
+    /// Creates the cgroup and moves this process, and so its future children, into it.
     ///
     /// # Errors
-    /// The hierarchy is not ours to change.
+    /// The hierarchy is not writable.
     pub fn enter(&self) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         fs::write(self.0.join(PROCESSES), "0")
     }
 
-    /// Who is in it, and can be seen from our namespace.
+    /// The processes in the cgroup that are visible in this PID namespace.
     #[must_use]
     pub fn processes(&self) -> Vec<Pid> {
         let lines = fs::read_to_string(self.0.join(PROCESSES)).unwrap_or_default();
         lines.lines().filter_map(|line| line.parse().ok()).filter(|number| *number > 0).map(Pid::from_raw).collect()
     }
 
-    /// Kills who is in it now.
+    /// Sends SIGKILL to every process currently in the cgroup.
     pub fn kill(&self) {
         self.processes().into_iter().for_each(|process| _ = kill(process, Signal::SIGKILL));
     }
 
-    /// Removes it, unless somebody is in it.
+    /// Removes the cgroup unless it contains processes.
     pub fn remove_if_empty(&self) {
         let _ = fs::remove_dir(&self.0);
     }

@@ -1,7 +1,7 @@
-//! The one clock: nanoseconds since boot, counting the time the machine was suspended.
+//! The clock for all decisions: nanoseconds since boot, including time spent suspended.
 //!
-//! `CLOCK_BOOTTIME` and not `CLOCK_MONOTONIC`: a lease that slept through a suspend must be seen to have ended.
-//! Nothing in the program may ask for the time of day to decide anything; people read it.
+//! It uses `CLOCK_BOOTTIME` rather than `CLOCK_MONOTONIC` so that a lease expires during a suspend. Wall-clock time is
+//! for display only.
 
 use nix::time::{ClockId, clock_gettime};
 
@@ -9,7 +9,7 @@ use shimai_model::time::Instant;
 
 const NANOSECONDS_PER_SECOND: u64 = 1_000_000_000;
 
-/// The instant of this call.
+/// The current `CLOCK_BOOTTIME` time.
 #[must_use]
 pub fn now() -> Instant {
     let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every supported kernel has CLOCK_BOOTTIME");
@@ -18,15 +18,14 @@ pub fn now() -> Instant {
     Instant::from_nanos(seconds.saturating_mul(NANOSECONDS_PER_SECOND).saturating_add(nanoseconds))
 }
 
-/// The time of day, since the beginning of 1970 (UTC): for people to read, and for nothing else.
+/// The wall-clock time since the Unix epoch. For display only.
 #[must_use]
 pub fn time_of_day() -> std::time::Duration {
     let time = clock_gettime(ClockId::CLOCK_REALTIME).expect("every kernel has CLOCK_REALTIME");
     std::time::Duration::from(time)
 }
 
-/// Lets time pass on this thread. Only helper threads that ask the system again and again may use it; whoever can wait for
-/// an event does.
+/// Sleeps on this thread. Only for helper threads that must poll; other code waits for an event.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that sleeps; the kernel has no event for what is waited for"

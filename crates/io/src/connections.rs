@@ -1,14 +1,14 @@
-//! TCP connections that this host holds, found and ended through the kernel's socket diagnosis (`sock_diag(7)`).
+//! Finds and resets this host's TCP connections through `sock_diag(7)`.
 //!
-//! Whoever talks to an address that is about to leave should hear of it: a reset tells the other end at once, while silence costs it
-//! its own time-out.
+//! Used before an address is removed: a reset notifies the remote end at once, whereas otherwise it waits for its own
+//! timeout.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_SOCK_DIAG};
 
-/// Kinds of messages: a question about sockets, and the wish to end one. The answer to a question is of the first kind.
+/// Message types: `SOCK_DIAG_BY_FAMILY` for socket queries and their replies, then `SOCK_DESTROY`.
 const BY_FAMILY: u16 = 20;
 const DESTROY: u16 = 21;
 const ERROR: u16 = 2;
@@ -18,12 +18,12 @@ const REQUEST: u16 = 1;
 const ACK: u16 = 4;
 const DUMP: u16 = 0x300;
 
-/// Of the states of a connection all that somebody may still talk over: not those that listen, and none that is over.
+/// The mask of TCP states in which a connection may still carry data. Excludes listening and closed sockets.
 const LIVING: u32 = 1 << 1 | 1 << 2 | 1 << 3 | 1 << 4 | 1 << 5 | 1 << 8 | 1 << 9 | 1 << 11;
 
 /// Bytes of a message's header.
 const HEADER: usize = 16;
-/// Of what tells sockets apart: ports, addresses, interface, and a number that no other socket gets.
+/// The size of `inet_diag_sockid`: ports, addresses, interface and a unique cookie.
 const IDENTITY: usize = 48;
 
 /// A socket, as the kernel names it.
@@ -41,16 +41,16 @@ impl Connection {
         if i32::from(self.family) == libc::AF_INET {
             return IpAddr::from([bytes[0], bytes[1], bytes[2], bytes[3]]);
         }
-        // Who listens at all addresses of both kinds has these, too.
+        // A dual-stack wildcard listener reports IPv4 connections with mapped addresses.
         Ipv6Addr::from(bytes).to_canonical()
     }
 }
 
-/// Ends all TCP connections from and to an address of this host, in the network namespace of the calling thread. The other ends
-/// get a reset, as long as the address is here. Returns how many there were.
+/// Resets all TCP connections with the local address `address`, in the calling thread's network namespace, and returns
+/// their number. The remote ends receive the reset only while the address is still configured.
 ///
 /// # Errors
-/// The kernel does not tell, no right to do it, or a kernel without `CONFIG_INET_DIAG_DESTROY`.
+/// The query fails, permission is denied, or the kernel lacks `CONFIG_INET_DIAG_DESTROY`.
 pub fn reset(address: IpAddr) -> io::Result<usize> {
     let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
@@ -98,7 +98,7 @@ fn question(kind: u16, flags: u16, about: &Connection) -> Vec<u8> {
     bytes
 }
 
-/// Takes the messages of a packet; whether the last one was among them.
+/// Appends the sockets in a netlink packet to `found`. Returns whether the reply is complete.
 fn read(packet: &[u8], found: &mut Vec<Connection>) -> io::Result<bool> {
     let broken = || io::Error::new(io::ErrorKind::InvalidData, "the kernel's socket list is truncated");
     let mut rest = packet;
@@ -128,12 +128,12 @@ mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
 
-    /// Nobody else uses this address.
+    /// No other test uses this address.
     const OWN: &str = "127.83.0.7";
 
     #[test]
     fn connections_of_an_address_are_reset_and_others_stay() {
-        // One that listens at all addresses of both kinds has its connections among those of IPv6.
+        // The connections of a dual-stack wildcard listener are listed under IPv6.
         for listening in [OWN, "[::]"] {
             let listener = TcpListener::bind(format!("{listening}:0")).unwrap();
             let port = listener.local_addr().unwrap().port();

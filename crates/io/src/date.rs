@@ -1,4 +1,4 @@
-//! Dates for people.
+//! Date formatting for display.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub fn date(seconds: u64) -> String {
     format!("{year:04}-{:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC", u8::from(month))
 }
 
-/// How many seconds the clocks of this machine are ahead of UTC at that time.
+/// The local time zone's offset from UTC, in seconds, at the given Unix time.
 #[must_use]
 pub fn seconds_ahead(seconds: u64) -> i32 {
     let then = libc::time_t::try_from(seconds).unwrap_or(0);

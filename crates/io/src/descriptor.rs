@@ -5,7 +5,7 @@
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::{Arc, Weak};
 
-/// What a descriptor names, as far as operations differ by it.
+/// The file type behind a descriptor, as far as it affects operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DescriptorKind {
     /// A regular file.
@@ -16,18 +16,18 @@ pub enum DescriptorKind {
     Other,
 }
 
-/// What transfers must be multiples of. Some file systems would do others through the page cache without a word, and the
-/// two ways must not be mixed on one file; so who bypasses the cache says so here and the ring refuses.
+/// The alignment that O_DIRECT transfers need. The ring refuses unaligned ones, because some file systems would
+/// silently use the page cache for them, and direct and buffered I/O must not be mixed on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Alignment {
-    /// Of memory addresses.
+    /// The alignment of memory addresses.
     pub memory: u32,
-    /// Of offsets and of the length of each piece.
+    /// The alignment of offsets and of each segment's length.
     pub offset: u32,
 }
 
 impl Alignment {
-    /// Everything is allowed.
+    /// No alignment requirement.
     pub const NONE: Self = Self { memory: 1, offset: 1 };
 
     /// Whether memory at this address with this length may be transferred.
@@ -57,14 +57,14 @@ struct Inner {
 }
 
 impl Descriptor {
-    /// A backing store, whose transfers must be aligned, and whose space (`fallocate`) is given out and zeroed in units.
+    /// Wraps a backing store's descriptor with its transfer alignment and its `fallocate` granularity.
     #[must_use]
     pub fn store(fd: OwnedFd, alignment: Alignment, space_unit: u32) -> Self {
         let kind = kind_of(fd.as_fd());
         Self(Arc::new(Inner { fd, kind, alignment, space_unit: space_unit.max(1) }))
     }
 
-    /// What its transfers must be multiples of.
+    /// The alignment that transfers need.
     #[must_use]
     pub fn alignment(&self) -> Alignment {
         self.0.alignment
@@ -77,16 +77,16 @@ impl Descriptor {
         self.0.space_unit
     }
 
-    /// What it names.
+    /// The file type.
     #[must_use]
     pub fn kind(&self) -> DescriptorKind {
         self.0.kind
     }
 
-    /// The descriptor itself, if nobody else holds it.
+    /// Unwraps the descriptor if this is the only clone.
     ///
     /// # Errors
-    /// Somebody does; the clone comes back.
+    /// Returns `self` if other clones exist.
     pub fn try_into_owned(self) -> Result<OwnedFd, Self> {
         Arc::try_unwrap(self.0).map(|inner| inner.fd).map_err(Self)
     }
@@ -153,7 +153,7 @@ pub(crate) fn owned(result: libc::c_int) -> std::io::Result<OwnedFd> {
     if result < 0 {
         return Err(std::io::Error::last_os_error());
     }
-    // SAFETY: the caller passes the result of a call that made a new descriptor, and nobody else has seen its number.
+    // SAFETY: the caller passes a descriptor that a system call just created, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(result) })
 }
 

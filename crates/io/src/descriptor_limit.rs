@@ -1,8 +1,8 @@
-//! How many descriptors this process may have open, and how near that is.
+//! The limit on open file descriptors, and an estimate of how many are in use.
 //!
-//! The kernel gives out the lowest number that is free. So the number of a new descriptor tells how many are in use, at
-//! least, and nobody has to count them over all threads. And where one kind never keeps high numbers, these stay free for
-//! the others.
+//! The kernel allocates the lowest free number, so a new descriptor's number is a lower bound on the count, and no
+//! cross-thread counter is needed. If one kind of descriptor is never kept at high numbers, those stay free for other
+//! kinds.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -10,13 +10,13 @@ use std::sync::OnceLock;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// The limit that this process was started with, if it has another one now. There is one for all threads.
+/// The soft limit at process start, if `raise` has changed it.
 static FORMER: OnceLock<u64> = OnceLock::new();
 
-/// Raises the limit as far as the system allows. Programs that are run get the former one.
+/// Raises the soft `RLIMIT_NOFILE` to the hard limit. Child programs get the original limit.
 ///
 /// # Errors
-/// The system refuses; all is as it was.
+/// The system call fails; the limit is unchanged.
 pub fn raise() -> io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft < hard {
@@ -26,12 +26,12 @@ pub fn raise() -> io::Result<()> {
     Ok(())
 }
 
-/// The limit for programs that are run, if it is not ours.
+/// The original limit to restore in child programs, if it was raised.
 pub(crate) fn former() -> Option<u64> {
     FORMER.get().copied()
 }
 
-/// How many percent of all descriptors were in use, at least, when this one was made.
+/// A lower bound on the percentage of the descriptor limit that was in use when `new` was opened.
 pub fn percent_in_use(new: &impl AsRawFd) -> u64 {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
     u64::try_from(new.as_raw_fd()).unwrap_or(0) * 100 / limit.max(1)

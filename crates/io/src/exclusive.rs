@@ -1,8 +1,8 @@
-//! Block devices that several parts of this process use, and nobody else may: the exclusive claim (`O_EXCL`) that keeps
-//! mount, mkfs, LVM, md and device-mapper away can be held once only, so all of the process share one.
+//! A process-wide `O_EXCL` claim on a block device that several volumes share. The claim excludes mount, mkfs, LVM, md
+//! and device-mapper, but can be held only once, so the volumes share it.
 //!
-//! Another process of ours may have the claim already. It shows by the lock that each of them has on the device, which
-//! those others do not take; so a device that is claimed and not locked is in use by one of them.
+//! Another shimai process may already hold the claim. Only shimai processes also `flock` the device, so a device that
+//! is claimed but not locked is in use by another program.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,17 +13,18 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use super::descriptor::checked;
 
-/// The claim, for as long as one of its clones lives.
+/// Holds the `O_EXCL` claim until the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Exclusive(#[expect(dead_code, reason = "to hold it is all")] Arc<std::fs::File>);
 
 /// The claims of this process, by the number of the device.
 static CLAIMS: Mutex<BTreeMap<u64, Weak<std::fs::File>>> = Mutex::new(BTreeMap::new());
 
-/// Claims a block device together with others of ours. `None`: it is none, or another process of ours has the claim.
+/// Takes or shares this process's claim on a block device. `None` if `path` is not a block device, or another shimai
+/// process holds the claim.
 ///
 /// # Errors
-/// It cannot be opened; `EBUSY`: something else uses it.
+/// The device cannot be opened; `EBUSY` if another program uses it.
 pub(super) fn share(path: &Path) -> io::Result<Option<Exclusive>> {
     let status = std::fs::metadata(path)?;
     if !status.file_type().is_block_device() {
@@ -46,7 +47,7 @@ pub(super) fn share(path: &Path) -> io::Result<Option<Exclusive>> {
     }
 }
 
-/// Whether anybody has a lock on the file.
+/// Whether another descriptor holds a `flock` on the file.
 fn is_locked(file: &std::fs::File) -> bool {
     // SAFETY: no pointers. The lock, if it is free, goes with the descriptor.
     checked(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).is_err()

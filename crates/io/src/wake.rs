@@ -1,10 +1,10 @@
-//! How other threads reach a thread that sleeps in its ring: an eventfd to wake it and a bounded mailbox to tell it.
+//! Cross-thread messages to a thread that waits in its ring: an eventfd to wake it, and a bounded mailbox.
 //!
-//! The sleeping thread keeps one `PollAdd` on the [`Waker`]'s descriptor in its ring; when that completes it drains the
-//! mailbox and arms the poll again. The eventfd is written only when the mailbox was empty, so a burst costs one wake.
+//! The waiting thread keeps one `PollAdd` on the [`Waker`]'s descriptor in its ring. When that completes, it drains the
+//! mailbox and rearms the poll. The eventfd is written only when the mailbox was empty, so a burst costs one wakeup.
 //!
-//! Invariants: the counter is reset before the queue is emptied, so a message posted in between wakes again; a full
-//! mailbox hands the message back, it never blocks and never drops.
+//! Invariants: the counter is reset before the queue is drained, so a message posted in between causes another wakeup.
+//! A full mailbox returns the message to the sender; it never blocks or drops messages.
 
 use std::collections::VecDeque;
 use std::io;
@@ -41,7 +41,7 @@ impl Waker {
         let _ = nix::unistd::write(&self.descriptor, &1u64.to_ne_bytes());
     }
 
-    /// Makes the descriptor unreadable until the next [`wake`](Self::wake); whether it had been woken.
+    /// Makes the descriptor unreadable until the next [`wake`](Self::wake). Returns whether a wakeup was pending.
     #[must_use]
     pub fn reset(&self) -> bool {
         let mut counter = [0; 8];
@@ -84,10 +84,10 @@ impl<T> Mailbox<T> {
         &self.shared.waker
     }
 
-    /// Leaves a message and wakes the reader.
+    /// Queues a message and wakes the reader.
     ///
     /// # Errors
-    /// The mailbox is full; the message comes back.
+    /// Returns the message if the mailbox is full.
     pub fn post(&self, message: T) -> Result<(), T> {
         let mut queue = self.queue();
         if queue.len() >= self.shared.capacity {
@@ -102,7 +102,7 @@ impl<T> Mailbox<T> {
         Ok(())
     }
 
-    /// Moves all messages to `into`, oldest first; how many there were.
+    /// Moves all messages to `into`, oldest first, and returns their number.
     pub fn drain(&self, into: &mut Vec<T>) -> usize {
         let _ = self.shared.waker.reset();
         let mut queue = self.queue();
@@ -124,7 +124,7 @@ impl<T> Mailbox<T> {
     }
 
     fn queue(&self) -> MutexGuard<'_, VecDeque<T>> {
-        // A thread that panicked while holding the lock left a whole queue: push and drain cannot be half done.
+        // Poisoning is harmless: a panic cannot leave a push or drain half done.
         self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

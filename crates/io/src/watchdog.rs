@@ -1,9 +1,10 @@
-//! Watchdogs: devices that reset the machine when nobody has fed them for a while. And the machine's end without one.
+//! Watchdog devices, which reset the machine unless they are fed in time, and immediate reboot or power-off without
+//! one.
 //!
-//! Opening a watchdog starts it. It is stopped only by saying so (the magic `V`) before it is closed: a daemon that dies does not
-//! say it, and the machine is reset. A named pipe is taken as well, for a machine whose watchdog is a program outside of it.
+//! Opening a watchdog starts it. It stops only if the magic `V` is written before the close, so a daemon crash resets
+//! the machine. A named pipe is also accepted, for a machine whose watchdog is an external program.
 //!
-//! Not here: when it is fed (`manager::fencing::keeper`).
+//! `manager::fencing::keeper` decides when to feed it.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -14,16 +15,16 @@ use std::time::Duration;
 
 use nix::sys::stat::{major, minor};
 
-/// Ends the watch when it is the last thing written.
+/// The magic close character: stops the timer if it is the last byte written.
 const MAGIC: &[u8] = b"V";
 
-/// Any other byte is food.
+/// The keepalive byte. Any byte but `V` works.
 const FOOD: &[u8] = b"\0";
 
-/// How long the kernel is given to end the machine in one way before the next one is tried.
+/// How long to wait for SysRq to take effect before falling back to `reboot(2)`.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// What a driver says about itself: `struct watchdog_info` of the kernel.
+/// The kernel's `struct watchdog_info`: the driver's name and capabilities.
 #[repr(C)]
 #[derive(Default)]
 struct Info {
@@ -95,36 +96,36 @@ mod calls {
     nix::ioctl_readwrite!(set_timeout, b'W', 6, libc::c_int);
 }
 
-/// Why there is no watch.
+/// An error from opening, feeding or stopping a watchdog.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
     /// A system call failed.
     #[error("{path}: cannot {action}: {source}", path = path.display())]
     System {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
         /// What was attempted.
         action: &'static str,
-        /// Why not.
+        /// The OS error.
         source: io::Error,
     },
-    /// It would never reset anything.
+    /// The path is neither a character device nor a named pipe, so it cannot reset the machine.
     #[error("{path}: neither a watchdog device nor a named pipe", path = path.display())]
     WrongKind {
-        /// Which file.
+        /// The path that was given.
         path: PathBuf,
     },
-    /// The time-out makes no sense.
+    /// The timeout is not a whole number of seconds from 1 to 65535.
     #[error("{path}: invalid timeout {asked:?}: expected whole seconds from 1 to 65535", path = path.display())]
     Timeout {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// What was asked for.
+        /// The requested timeout.
         asked: Duration,
     },
 }
 
-/// A watchdog that is on its guard.
+/// An armed watchdog.
 #[derive(Debug)]
 pub struct Watchdog {
     path: PathBuf,
@@ -135,7 +136,7 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Begins the watch: from now on it wants to be fed.
+    /// Opens and arms the watchdog. From now on it must be fed within `timeout`.
     ///
     /// # Errors
     /// The file is not a watchdog, is in use, rejects the timeout, or would not reset the machine after a crash of this
@@ -151,7 +152,7 @@ impl Watchdog {
         let seconds =
             u16::try_from(timeout.as_secs()).ok().filter(|seconds| *seconds > 0 && timeout.subsec_nanos() == 0);
         let seconds = seconds.ok_or_else(wrong)?;
-        // Without waiting: a pipe that nobody reads is an error, not a reason to hang.
+        // Open non-blocking, so that a pipe without a reader fails instead of hanging.
         let open = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(path);
         let file = open.map_err(fail("open"))?;
         let mut watchdog = Self { path: path.to_owned(), file, timeout, name: "a named pipe".into(), can_stop: true };
@@ -187,34 +188,34 @@ impl Watchdog {
         // SAFETY: the kernel reads and writes one integer, which lives until the call returns.
         unsafe { calls::set_timeout(self.file.as_raw_fd(), &raw mut found) }
             .map_err(|errno| fail("set the timeout", errno))?;
-        // A driver takes the nearest time that it can do.
+        // The driver rounds to the nearest timeout that it supports.
         self.timeout = Duration::from_secs(u64::try_from(found).unwrap_or_default()).max(self.timeout);
         Ok(())
     }
 
-    /// Puts the machine's end off by the time-out.
+    /// Restarts the timer, postponing the reset by the timeout.
     ///
     /// # Errors
-    /// If it does not take it. Then the machine ends in time.
+    /// The write fails. The machine then resets when the timer expires.
     pub fn feed(&mut self) -> Result<(), WatchdogError> {
         self.write(FOOD, "feed the watchdog")
     }
 
-    /// Ends the watch.
+    /// Disarms the watchdog with a magic close.
     ///
     /// # Errors
-    /// If it does not hear. Then the machine ends in time.
+    /// The write fails. The machine then resets when the timer expires.
     pub fn stop(mut self) -> Result<(), WatchdogError> {
         self.write(MAGIC, "stop the watchdog")
     }
 
-    /// After how long without food it resets the machine.
+    /// The time after the last feed at which the machine is reset.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Its driver.
+    /// The name of the driver.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -232,9 +233,10 @@ impl Watchdog {
     }
 }
 
-/// Ends this machine at once: nothing is stopped, nothing is written any more. Returns only if nothing has helped.
+/// Reboots (`starts_again`) or powers off this machine immediately, without stopping or syncing anything. Returns only
+/// on failure.
 ///
-/// The kernel's emergency switch comes first, because an orderly reboot asks every driver, and a driver may be why we end.
+/// Tries SysRq first, because `reboot(2)` shuts down every driver, and a driver may be the cause of the failure.
 #[must_use]
 pub fn end_machine(starts_again: bool) -> io::Error {
     let (key, command) = if starts_again { ("b", libc::RB_AUTOBOOT) } else { ("o", libc::RB_POWER_OFF) };
@@ -285,7 +287,7 @@ mod tests {
     fn what_would_never_reset_anything_is_refused() {
         let file = tempfile::NamedTempFile::new().unwrap();
         assert!(matches!(Watchdog::open(file.path(), TIMEOUT), Err(WatchdogError::WrongKind { .. })));
-        // A character device, and no watchdog.
+        // A character device that is not a watchdog.
         let error = Watchdog::open(Path::new("/dev/null"), TIMEOUT).unwrap_err();
         assert!(error.to_string().contains("cannot query the watchdog"), "{error}");
         let error = Watchdog::open(Path::new("/dev/null"), Duration::from_millis(1500)).unwrap_err();

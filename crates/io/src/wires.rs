@@ -1,6 +1,6 @@
-//! Switches and cables between namespaces, made and cut over netlink.
+//! Creates bridges and veth pairs between network namespaces over netlink, and interrupts their traffic.
 //!
-//! Who makes an interface gives it its number, so nothing has to be looked up.
+//! The caller chooses each interface index, so no lookup is needed.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -14,33 +14,33 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use super::namespace::Namespace;
 use super::netlink::Netlink;
 
-/// A card that nobody has: what is sent to it is lost.
+/// An unused MAC address. Frames sent to it are lost.
 const NOBODY: [u8; 6] = [0x02, 0, 0, 0, 0, 0xff];
 
-/// An interface that is to be made.
+/// An interface to create.
 #[derive(Clone, Copy, Debug)]
 pub struct End<'a> {
-    /// Its number, which nobody has yet.
+    /// The interface index, which must be unused.
     pub index: u32,
-    /// Its name.
+    /// The interface name.
     pub name: &'a str,
 }
 
 impl Netlink {
-    /// Makes a switch, which is off.
+    /// Creates a bridge, initially down.
     ///
     /// # Errors
-    /// The kernel refused, or has no bridges.
+    /// The kernel refused, or has no bridge support.
     pub fn add_switch(&mut self, switch: End<'_>) -> io::Result<()> {
         let mut message = described(switch);
         message.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]));
         self.make(message)
     }
 
-    /// Lays a cable from here into another namespace. Both ends are off.
+    /// Creates a veth pair with the end `there` in another namespace. Both ends are down.
     ///
     /// # Errors
-    /// The kernel refused, or has no such cables.
+    /// The kernel refused, or has no veth support.
     pub fn add_cable(&mut self, here: End<'_>, there: End<'_>, namespace: &Namespace) -> io::Result<()> {
         let mut far = described(there);
         far.attributes.push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
@@ -50,7 +50,7 @@ impl Netlink {
         self.make(message)
     }
 
-    /// Puts an end of a cable into a switch.
+    /// Attaches the interface `index` to the bridge `switch`.
     ///
     /// # Errors
     /// The kernel refused.
@@ -61,7 +61,7 @@ impl Netlink {
         self.ask(RouteNetlinkMessage::SetLink(message), NLM_F_ACK).map(drop)
     }
 
-    /// Switches an interface on or off. Of a cable that is off at one end the other one has no carrier.
+    /// Sets an interface up or down. While one end of a veth pair is down, the other has no carrier.
     ///
     /// # Errors
     /// The kernel refused.
@@ -73,7 +73,8 @@ impl Netlink {
         self.ask(RouteNetlinkMessage::SetLink(message), NLM_F_ACK).map(drop)
     }
 
-    /// Whatever is sent from here to a neighbour goes to nobody from now on, and no error tells of it. What he sends arrives.
+    /// Silently drops packets to `neighbour` by adding a permanent ARP entry with an unused MAC address. Packets from
+    /// it still arrive.
     ///
     /// # Errors
     /// The kernel refused.
@@ -84,7 +85,7 @@ impl Netlink {
         self.ask(RouteNetlinkMessage::NewNeighbour(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).map(drop)
     }
 
-    /// Ends that: the neighbour is looked for anew. That there was nothing to end is no error.
+    /// Undoes `misdirect`: deletes the ARP entry, so the neighbour is resolved again. A missing entry is not an error.
     ///
     /// # Errors
     /// The kernel refused.

@@ -1,4 +1,4 @@
-//! Names of data generations: 64 bits, of which bit 0 is a flag ("generated, or held, by a Primary").
+//! Data generation identifiers: 64 bits, of which bit 0 means "created or held by a Primary".
 
 use std::fmt;
 
@@ -8,13 +8,14 @@ use std::fmt;
 pub struct GenerationId(pub u64);
 
 impl GenerationId {
-    /// An empty slot.
+    /// The value of an empty UUID slot.
     pub const NONE: Self = Self(0);
-    /// Fresh metadata: data unrelated to anything.
+    /// The current UUID of newly created metadata, whose data is unrelated to any other disk's.
     pub const JUST_CREATED: Self = Self(4);
-    /// What a sync source adds to its bitmap UUID to name the resync.
+    /// The offset that a sync source adds to its bitmap UUID to derive the resync UUID.
     pub const SYNC_OFFSET: u64 = 0x0001_0000_0000_0000;
-    /// Far below that, and large enough that two nodes do not draw the same.
+    /// The step size for `interim` identifiers: far below `SYNC_OFFSET`, but large enough that two nodes do not pick
+    /// the same.
     const INTERIM_STEP: u64 = 1 << 26;
 
     /// The value without the Primary flag; what comparisons look at.
@@ -41,21 +42,23 @@ impl GenerationId {
         self.masked() == Self::JUST_CREATED.0
     }
 
-    /// What follows this one if a node under the cluster manager begins a generation that the record has not named. It is a little
-    /// more, so that its origin is known when the history has long forgotten it; how little tells whether a Primary has begun it.
+    /// Derives the successor that a managed node uses when it starts a generation that the cluster's record does not
+    /// name. The successor is only slightly larger, so its origin stays recognizable after leaving the history. The
+    /// size of the step shows whether a Primary created it.
     #[must_use]
     pub const fn interim(self, random: u64, is_primary: bool) -> Self {
         let step = (random % Self::INTERIM_STEP) & !1 | 2;
         Self(self.masked().wrapping_add(if is_primary { Self::INTERIM_STEP + step } else { step }))
     }
 
-    /// Whether it comes from `origin` by [`Self::interim`], up to 128 times. Of random ones, one in 2³⁰ seems to.
+    /// Whether this identifier derives from `origin` by up to 128 [`Self::interim`] steps. One random identifier in 2³⁰
+    /// also passes.
     #[must_use]
     pub const fn is_interim_of(self, origin: Self) -> bool {
         self.is_above(origin, Self::INTERIM_STEP << 8)
     }
 
-    /// The same, and no Primary had a part in that.
+    /// Like `is_interim_of`, but true only if none of the steps was made by a Primary.
     #[must_use]
     pub const fn is_secondarys_interim_of(self, origin: Self) -> bool {
         self.is_above(origin, Self::INTERIM_STEP)
@@ -65,7 +68,7 @@ impl GenerationId {
         !origin.is_none() && !self.same_as(origin) && self.masked().wrapping_sub(origin.masked()) < by_less_than
     }
 
-    /// Bit 0.
+    /// The Primary flag, bit 0.
     #[must_use]
     pub const fn primary_flag(self) -> bool {
         self.0 & 1 == 1
@@ -97,8 +100,9 @@ impl fmt::Debug for GenerationId {
 pub struct GenerationSet {
     /// The generation of the data on this disk; bit 0 is the Primary flag.
     pub current: GenerationId,
-    /// Per peer (v09: by node id; v08: only entry 0), the generation it had when our bitmap for it began to count.
+    /// The bitmap UUID per peer: the peer's generation when the bitmap started tracking changes. v09 indexes by node
+    /// id; v08 uses only entry 0.
     pub bitmap: [GenerationId; 32],
-    /// Generations this disk once had, youngest first.
+    /// Earlier generations of this disk, newest first.
     pub history: [GenerationId; 32],
 }

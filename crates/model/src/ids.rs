@@ -20,7 +20,7 @@ impl NodeId {
     /// The largest node id.
     pub const MAX: u8 = 31;
 
-    /// `None` above 31.
+    /// Creates a node id; `None` above 31.
     #[must_use]
     pub const fn new(number: u8) -> Option<Self> {
         if number <= Self::MAX { Some(Self(number)) } else { None }
@@ -45,28 +45,30 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A checkpoint: about the second since 1970 in which it was made in the upper half, chance in the lower. Written as 16 hexadecimal digits.
+/// A checkpoint identifier: approximately its Unix creation time in the upper 32 bits, random bits in the lower.
+/// Displayed as 16 hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CheckpointId(pub u64);
 
 impl CheckpointId {
-    /// A name that is further ahead of the clock comes of a wrong one, and must not hand its date on.
+    /// Identifiers dated further in the future than this come from a wrong clock. New ones must not inherit their date.
     const AHEAD_SECONDS_MAX: u64 = 600;
 
-    /// A new one, which sorts behind those that are `known`: also within one second, and if the peer's clock is a little ahead.
+    /// Creates an identifier that sorts after all `known` ones, even within the same second or if the peer's clock is
+    /// slightly ahead. `chance` supplies the random bits.
     #[must_use]
     pub fn after(known: impl IntoIterator<Item = Self>, now_s: u64, chance: u32) -> Self {
         let credible = known.into_iter().filter(|it| it.made() <= now_s + Self::AHEAD_SECONDS_MAX);
         Self(credible.map(|it| it.0 + 1).fold(now_s << 32, u64::max) + u64::from(chance))
     }
 
-    /// `None` if it is not written so.
+    /// Parses exactly 16 lowercase hex digits; otherwise `None`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         u64::from_str_radix(text, 16).ok().map(Self).filter(|id| id.to_string() == text)
     }
 
-    /// When it was made, seconds since 1970.
+    /// The creation time in Unix seconds.
     #[must_use]
     pub const fn made(self) -> u64 {
         self.0 >> 32
@@ -79,30 +81,30 @@ impl fmt::Display for CheckpointId {
     }
 }
 
-/// Ties an action to its completion. Given by the machine, returned untouched by whoever performs the action.
+/// Matches an action with its completion. The state machine assigns it, and the I/O layer returns it unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// One run of a handler, named by the machine; returned when the handler has ended.
+/// Identifies one run of a handler. The state machine assigns it, and gets it back when the handler exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HandlerId(pub u64);
 
-/// One socket, named by whoever opened it (the engine or the simulator); never used again after its end.
+/// Identifies a socket. The engine or simulator assigns it on opening, and never reuses it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SocketId(pub u64);
 
-/// One request of an application, named by whoever asked; returned in the reply.
+/// Identifies an application I/O request. The submitter assigns it, and the reply carries it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// One command of an operator, named by whoever asked; returned in the answer.
+/// Identifies an operator command. The submitter assigns it, and the reply carries it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommandId(pub u64);
 
 impl CommandId {
-    /// What the machine asks of itself. Askers count from 1 and never come so far.
+    /// The id of commands that the state machine issues to itself. Other submitters count from 1 and never reach it.
     pub const OF_THE_MACHINE: Self = Self(u64::MAX);
-    /// What the loop around the machine asks of it.
+    /// The id of commands that the event loop issues to the state machine.
     pub const OF_THE_LOOP: Self = Self(u64::MAX - 1);
 }
 

@@ -1,4 +1,5 @@
-//! The nouns everyone shares: quantities, identifiers, states and time. No behaviour beyond arithmetic and names.
+//! Basic types shared by all modules: quantities, identifiers, states and time. No behaviour beyond arithmetic and
+//! names.
 
 pub mod generation_id;
 pub mod ids;

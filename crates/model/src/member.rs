@@ -1,15 +1,15 @@
-//! Members of a cluster as they tell each other about themselves: which history they belong to, which start of a daemon speaks.
+//! The identity that cluster members exchange: their voter-set epoch and their daemon's incarnation.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// One start of a daemon.
+/// Identifies one run of a daemon, from start to exit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// How many starts there were, this one among them.
+    /// The number of daemon starts, including this one.
     pub counter: u64,
-    /// Tells it from the start of a copy of the same machine.
+    /// Distinguishes this run from one on a clone of the same machine.
     pub random: u64,
 }
 
@@ -19,12 +19,13 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// The history of the voter set. A pair that goes on as one begins a new one, and whoever has the old one is told apart.
+/// The voter-set epoch. A new one starts when one node of a pair continues alone, so that members with the old voter
+/// set can be recognized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Charter {
-    /// How often it was rewritten, plus one.
+    /// The number of times the voter set was rewritten, plus one.
     pub number: u64,
-    /// Tells two rewritings of the same number apart, and clusters.
+    /// Distinguishes two epochs with the same number, and different clusters.
     pub random: u64,
 }
 
@@ -34,19 +35,19 @@ impl fmt::Display for Charter {
     }
 }
 
-/// What a node says of itself on a replication connection, before any data.
+/// The cluster handshake that a node sends on a replication connection before any data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Introduction {
-    /// The history of the voter set that it belongs to.
+    /// The sender's voter-set epoch.
     pub charter: Charter,
-    /// Whose data this is about.
+    /// The resource that the connection replicates.
     pub resource: String,
-    /// Who speaks.
+    /// The sender's node name.
     pub node: String,
-    /// Which start of its daemon.
+    /// The incarnation of the sender's daemon.
     pub incarnation: Incarnation,
-    /// The grant under which it sends data; `None` if it does not hold the resource.
+    /// The epoch of the grant under which the sender sends data; `None` if it has no grant for the resource.
     pub epoch: Option<u64>,
-    /// The smallest epoch whose data it takes.
+    /// The lowest grant epoch whose data the sender accepts.
     pub floor: u64,
 }

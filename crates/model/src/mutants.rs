@@ -1,8 +1,9 @@
-//! Planted bugs, so that the simulators' checks can be checked. Compiled to nothing without the feature `mutants`.
+//! Mutants: deliberate bugs that test whether the simulators' checks find them. Compiled out without the feature
+//! `mutants`.
 //!
 //! Numbers up to 100 belong to `replica`, those from 101 on to `cluster::grants`.
 
-/// Whether bug number `n` is planted (environment variable `MUTANT`, read once).
+/// Whether mutant `n` is enabled by the environment variable `MUTANT`, which is read once.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn mutant(n: u32) -> bool {
@@ -10,7 +11,7 @@ pub fn mutant(n: u32) -> bool {
     *PLANTED.get_or_init(|| std::env::var("MUTANT").ok().and_then(|text| text.parse().ok()).unwrap_or(0)) == n
 }
 
-/// Without the feature no bug is planted.
+/// Always false: the feature `mutants` is off.
 #[cfg(not(feature = "mutants"))]
 #[must_use]
 #[inline(always)]

@@ -1,10 +1,10 @@
-//! What somebody may have meant who typed a name that nothing has.
+//! "Did you mean" suggestions for a mistyped name.
 
 /// The name of `names` nearest to `name`, if it is near enough to be a typing error.
 #[must_use]
 pub fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<String> {
     let length = name.chars().count();
-    // Something of it has to be right.
+    // At least one character must match.
     let limit = (length / 3).clamp(1, 3).min(length.saturating_sub(1));
     names
         .map(|candidate| (distance(name, candidate), candidate))
@@ -13,7 +13,7 @@ pub fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<S
         .map(|(_, candidate)| candidate.to_owned())
 }
 
-/// How many characters must be inserted, removed, replaced or swapped with their neighbour.
+/// The edit distance: the number of insertions, deletions, substitutions and adjacent swaps.
 fn distance(left: &str, right: &str) -> usize {
     let (left, right): (Vec<char>, Vec<char>) = (left.chars().take(64).collect(), right.chars().take(64).collect());
     let mut before: Vec<usize> = Vec::new();

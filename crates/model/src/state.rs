@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// One row a state: number, variant, name. Gives the enum, its number, its name and its inverse.
+/// Defines a state enum and its conversions from rows of number, variant and name.
 macro_rules! states {
     ($(#[$doc:meta])* $type:ident { $($(#[$row:meta])* $number:literal $variant:ident $name:literal,)+ }) => {
         $(#[$doc])*
@@ -16,7 +16,7 @@ macro_rules! states {
             /// Every state, lowest first.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
 
-            /// The number on the wire; `None` where no state has it.
+            /// The state with this wire number, if there is one.
             #[must_use]
             pub const fn from_number(number: u8) -> Option<Self> {
                 match number { $($number => Some(Self::$variant),)+ _ => None }
@@ -40,7 +40,7 @@ macro_rules! states {
 }
 
 states! {
-    /// Who may write.
+    /// The role of a node in a resource.
     Role {
         /// Not known (a peer that is not connected).
         0 Unknown "Unknown",
@@ -52,21 +52,21 @@ states! {
 }
 
 states! {
-    /// What the data on a disk is worth.
+    /// DRBD's disk state: whether the disk is attached, and how current its data is.
     DiskState {
         /// No backing device.
         0 Diskless "Diskless",
         /// Metadata is being read; never sent.
         1 Attaching "Attaching",
-        /// Given up after an error or a forced detach; waiting for what is in flight.
+        /// Detaching after an I/O error or a forced detach; waiting for I/O in flight.
         2 Failed "Failed",
         /// Attached while connected: the handshake decides.
         3 Negotiating "Negotiating",
-        /// Contents are a mix.
+        /// The data is unusable: never initialized, or partly resynced.
         4 Inconsistent "Inconsistent",
         /// Consistent, but known to be older than another copy.
         5 Outdated "Outdated",
-        /// A peer's disk that we cannot see.
+        /// The state of the peer's disk is unknown.
         6 Unknown "DUnknown",
         /// Consistent; whether it is current is not known yet.
         7 Consistent "Consistent",
@@ -90,7 +90,7 @@ states! {
         4 BrokenPipe "BrokenPipe",
         /// No answer to a ping, or the peer closed a socket.
         5 NetworkFailure "NetworkFailure",
-        /// The peer said something it must not say.
+        /// The peer violated the protocol.
         6 ProtocolError "ProtocolError",
         /// The peer asked for a disconnect.
         7 TearDown "TearDown",
@@ -108,19 +108,19 @@ states! {
         13 WfBitMapS "WFBitMapS",
         /// Exchanging bitmaps, as target.
         14 WfBitMapT "WFBitMapT",
-        /// Target waits for the id of the resync.
+        /// The target waits for the resync UUID.
         15 WfSyncUuid "WFSyncUUID",
-        /// Resync runs; the peer gets.
+        /// A resync is running from this node to the peer.
         16 SyncSource "SyncSource",
-        /// Resync runs; we get.
+        /// A resync is running from the peer to this node.
         17 SyncTarget "SyncTarget",
         /// Online verify that we started.
         18 VerifyS "VerifyS",
         /// Online verify that the peer started.
         19 VerifyT "VerifyT",
-        /// Resync held, as source.
+        /// Resync paused, as source.
         20 PausedSyncS "PausedSyncS",
-        /// Resync held, as target.
+        /// Resync paused, as target.
         21 PausedSyncT "PausedSyncT",
         /// Congested: writes are marked, not sent.
         22 Ahead "Ahead",

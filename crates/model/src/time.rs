@@ -1,8 +1,8 @@
-//! Time as the machines know it: an argument. Only `io::clock` can produce a new instant.
+//! Time for the state machines, which receive it as an argument. Only `io::clock` reads the real clock.
 
 use std::time::Duration;
 
-/// Nanoseconds on a clock that never goes back; its zero means nothing.
+/// A point in time, in nanoseconds on a monotonic clock with an arbitrary zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
@@ -25,15 +25,15 @@ impl Instant {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// So much earlier; the clock's zero at the earliest.
+    /// The instant `duration` earlier, saturating at the clock's zero.
     #[must_use]
     pub fn before(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
-/// The earlier of two deadlines; `None` is never. A machine is asked for its next one after every event, and a chain of iterators
-/// is slower.
+/// The earlier of two deadlines, where `None` means never. State machines compute their next deadline after every
+/// event, and an iterator chain is slower.
 #[must_use]
 #[inline]
 pub fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {

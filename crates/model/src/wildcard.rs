@@ -8,7 +8,8 @@ pub fn matches(pattern: &str, path: &str) -> bool {
 }
 
 fn matches_name(mut pattern: &str, mut name: &str) -> bool {
-    // What follows the last star, and what that has left of the name. An earlier star gains nothing by taking more.
+    // The backtracking point: the pattern after the last star, and the part of the name that the star has not consumed.
+    // Backtracking to an earlier star never helps.
     let mut star = None;
     loop {
         if let Some(rest) = pattern.strip_prefix('*') {
@@ -26,7 +27,7 @@ fn matches_name(mut pattern: &str, mut name: &str) -> bool {
     }
 }
 
-/// What is left of both, if the name begins with a character that the pattern asks for.
+/// Matches the first character of `name` against the first element of `pattern`, and returns the rest of both.
 fn match_one<'p, 'n>(pattern: &'p str, name: &'n str) -> Option<(&'p str, &'n str)> {
     let ((first, rest), (head, tail)) = (split_first(pattern)?, split_first(name)?);
     match (first == '[').then(|| rest.split_once(']')).flatten() {
@@ -40,7 +41,7 @@ fn split_first(text: &str) -> Option<(char, &str)> {
     Some((characters.next()?, characters.as_str()))
 }
 
-/// `abc`, `a-z`, and the opposite with `!` in front.
+/// Whether `wanted` is in a bracket set such as `abc` or `a-z`. A leading `!` negates the set.
 fn is_in_set(set: &str, wanted: char) -> bool {
     let (set, is_negated) = set.strip_prefix('!').map_or((set, false), |set| (set, true));
     let set: Vec<char> = set.chars().collect();

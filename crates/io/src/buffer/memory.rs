@@ -11,7 +11,7 @@ use super::ALIGNMENT;
 /// Blocks of more bytes than this are mapped.
 pub(super) const LARGE_BYTES: usize = 1 << 20;
 
-/// One allocation, or, if it is large, one anonymous mapping. Whoever has the value owns the bytes.
+/// An owned heap allocation or, if large, an anonymous mapping.
 pub(super) struct Memory {
     pub(super) start: NonNull<u8>,
     pub(super) capacity: usize,
@@ -19,7 +19,8 @@ pub(super) struct Memory {
 
 // SAFETY: `Memory` is plain bytes with one owner; nothing in it belongs to a thread.
 unsafe impl Send for Memory {}
-// SAFETY: a shared `Memory` gives out only its address; who makes slices from it says why they do not alias.
+// SAFETY: a shared `Memory` exposes only its address; code that builds slices from it must justify that they do not
+// alias.
 unsafe impl Sync for Memory {}
 
 impl Memory {
@@ -34,7 +35,7 @@ impl Memory {
     fn allocate(layout: Layout) -> Option<NonNull<u8>> {
         // SAFETY: the layout's size is not zero.
         let start = NonNull::new(unsafe { alloc(layout) })?;
-        // SAFETY: the allocation has so many bytes, and nobody else knows of it.
+        // SAFETY: the allocation has this size and is not shared yet.
         unsafe { start.as_ptr().write_bytes(0, layout.size()) };
         Some(start)
     }
