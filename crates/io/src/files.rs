@@ -1,4 +1,4 @@
-//! Small text files by name: read, replace, find by pattern, one name for each. Never on the data path.
+//! Helpers for small files: read, replace atomically, glob and canonicalize. Not for the data path.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use shimai_model::wildcard;
 
-/// More than any configuration has; a pipe or a device that never ends is not read for ever.
+/// The read limit. It exceeds any configuration, and stops reads from an endless pipe or device.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The bytes of a file.
@@ -18,7 +18,7 @@ pub fn read(path: &str) -> io::Result<Vec<u8>> {
     read_all(fs::File::open(path)?)
 }
 
-/// What comes from standard input.
+/// Reads standard input to its end.
 ///
 /// # Errors
 /// It cannot be read, or has more than 16 MiB.
@@ -35,11 +35,11 @@ fn read_all(from: impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Puts a file with these bytes in the place of whatever has that name: after a crash either the old or the new one is there,
-/// whole. Durable when it returns.
+/// Atomically and durably replaces `path` with a file of these bytes. After a crash, either the old or the new file
+/// exists, complete.
 ///
 /// # Errors
-/// The file system's.
+/// A file system error.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = path.file_name().unwrap_or_default().to_owned();
@@ -52,10 +52,10 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::File::open(folder)?.sync_all()
 }
 
-/// As [`replace`], for secrets: at no moment can anybody but the owner read them, whatever was there before.
+/// Like [`replace`], for secrets: the new file has mode 0600 from its creation, whatever the old mode was.
 ///
 /// # Errors
-/// The file system's; or the name is that of something else than a file.
+/// A file system error, or `path` exists and is not a regular file.
 pub fn replace_privately(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
@@ -68,16 +68,16 @@ pub fn replace_privately(path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::File::open(folder)?.sync_all()
 }
 
-/// Bytes that the file system with this file or folder has left for everybody.
+/// The bytes available to unprivileged users on the file system that holds `path`.
 ///
 /// # Errors
-/// There is no such file, or its file system does not say.
+/// The path does not exist, or `statvfs` fails.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let found = nix::sys::statvfs::statvfs(path)?;
     Ok(found.blocks_available().saturating_mul(found.fragment_size()))
 }
 
-/// One absolute name for a file, however it was reached; the path itself where there is no such file.
+/// The canonical absolute path, or `path` unchanged if it cannot be resolved.
 #[must_use]
 pub fn canonical(path: &str) -> String {
     fs::canonicalize(path).map_or_else(|_| path.to_owned(), |path| path.to_string_lossy().into_owned())
@@ -99,7 +99,7 @@ pub fn glob(pattern: &str) -> Vec<String> {
     found
 }
 
-/// What `part` of a pattern matches in a folder.
+/// The paths in the directory `folder` that match the pattern component `part`.
 fn below(folder: &str, part: &str) -> Vec<String> {
     let join = |name: &str| match folder {
         "" => name.to_owned(),
@@ -111,7 +111,7 @@ fn below(folder: &str, part: &str) -> Vec<String> {
     }
     let Ok(entries) = fs::read_dir(if folder.is_empty() { "." } else { folder }) else { return Vec::new() };
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    // As in a shell, what is hidden is not meant by a star.
+    // As in a shell, wildcards do not match a leading dot.
     let is_meant = |name: &String| (part.starts_with('.') || !name.starts_with('.')) && wildcard::matches(part, name);
     names.filter(is_meant).map(|name| join(&name)).collect()
 }

@@ -1,4 +1,4 @@
-//! What the kernel knows about a backing store: size, units, alignment, and who has locked it.
+//! Queries the kernel for a backing store's size, block size, alignment and lock holder.
 
 use std::fs;
 use std::io;
@@ -15,17 +15,17 @@ const BLKGETSIZE64: libc::Ioctl = 0x8008_1272;
 /// `BLKSSZGET`: logical block in bytes.
 const BLKSSZGET: libc::Ioctl = 0x1268;
 
-/// The unit of everything that does not say otherwise.
+/// The default logical block size.
 const SECTOR: u32 = 512;
 
-/// The facts that do not change while a store is open, but for the size.
+/// The properties of a store. Only the size can change while it is open.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Geometry {
     pub(crate) size: u64,
     pub(crate) logical_block: u32,
-    /// For transfers that bypass the page cache.
+    /// The alignment that O_DIRECT transfers need.
     pub(crate) alignment: Alignment,
-    /// For `fallocate`.
+    /// The granularity of `fallocate` ranges.
     pub(crate) space_unit: u32,
     pub(crate) is_rotational: Option<bool>,
     pub(crate) supports_discard: bool,
@@ -39,12 +39,13 @@ pub(crate) fn measure(descriptor: &Descriptor, is_direct: bool, read_only: bool)
         Some(Alignment { memory, offset }) => Alignment { memory, offset: offset.max(logical_block) },
         None => fallback_alignment(descriptor, logical_block),
     };
-    // A file's space may be changed by the byte; its file system zeroes ragged ends.
+    // `fallocate` on a file accepts any byte range; the file system zeroes partial blocks.
     let space_unit = if descriptor.kind() == DescriptorKind::BlockDevice { logical_block } else { 1 };
     let logical_block = logical_block.max(alignment.offset);
     let queue = queue_directory(descriptor);
     let supports_discard = match descriptor.kind() {
-        // To give space back so that it reads as zeroes is a command of its own; after a plain discard anything may be read.
+        // Deallocating so that the range reads as zeroes needs the write-zeroes command. After a plain discard, the
+        // contents are undefined.
         DescriptorKind::BlockDevice => {
             attribute(queue.as_deref(), "write_zeroes_max_bytes").is_some_and(|most| most > 0)
         }
@@ -96,7 +97,8 @@ fn direct_alignment(descriptor: &Descriptor) -> Option<Alignment> {
     is_known.then_some(Alignment { memory: status.stx_dio_mem_align.max(1), offset: status.stx_dio_offset_align })
 }
 
-/// Where the kernel does not say: try a sector, else a page. Device: its logical block.
+/// The O_DIRECT alignment when `statx` does not report it: a device's logical block; for a file, a sector if a test
+/// read works, else a page.
 fn fallback_alignment(descriptor: &Descriptor, logical_block: u32) -> Alignment {
     let page = u32::try_from(ALIGNMENT).expect("a page is small");
     let unit = match descriptor.kind() {
@@ -107,7 +109,8 @@ fn fallback_alignment(descriptor: &Descriptor, logical_block: u32) -> Alignment 
     Alignment { memory: unit, offset: unit }
 }
 
-/// Whether a file opened with O_DIRECT really takes aligned transfers: some file systems only refuse those.
+/// Whether a file opened with O_DIRECT accepts aligned transfers. Some file systems accept the flag but fail the
+/// transfers.
 pub(crate) fn takes_direct(file: &fs::File) -> bool {
     reads_directly(file, ALIGNMENT)
 }
@@ -117,7 +120,7 @@ fn reads_directly(file: impl AsFd, len: usize) -> bool {
     !matches!(nix::sys::uio::pread(file, &mut buffer, 0), Err(nix::errno::Errno::EINVAL))
 }
 
-/// Tries to punch a hole behind the end of the file, which changes nothing.
+/// Tests for hole punching by punching past the end of the file, which changes nothing.
 fn punches_holes(descriptor: &Descriptor, size: u64) -> bool {
     let Ok(offset) = libc::off_t::try_from(size.next_multiple_of(ALIGNMENT as u64)) else { return false };
     let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
@@ -140,7 +143,7 @@ fn attribute(queue: Option<&str>, name: &str) -> Option<u64> {
     fs::read_to_string(format!("{}/{name}", queue?)).ok()?.trim().parse().ok()
 }
 
-/// Who holds a `flock` on the file, from the kernel's table.
+/// Finds the holder of a `flock` on the file in `/proc/locks`.
 pub(crate) fn lock_holder(descriptor: &Descriptor) -> Option<Holder> {
     let status = fstat(descriptor).ok()?;
     let file = format!("{:02x}:{:02x}:{}", major(status.st_dev), minor(status.st_dev), status.st_ino);
@@ -150,8 +153,8 @@ pub(crate) fn lock_holder(descriptor: &Descriptor) -> Option<Holder> {
     Some(Holder { process, name })
 }
 
-/// The process in the line that reads `1: FLOCK ADVISORY WRITE process major:minor:inode start end`. A line of somebody
-/// who waits has an arrow in it and does not match.
+/// Extracts the process id from a line `1: FLOCK ADVISORY WRITE process major:minor:inode start end`. A waiter's line
+/// contains an arrow and does not match.
 fn holder_in(table: &str, file: &str) -> Option<i32> {
     table.lines().find_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();

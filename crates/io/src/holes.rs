@@ -1,4 +1,5 @@
-//! Where a file has no blocks, and so reads as zeroes. A file system that does not know says that all is data.
+//! Finds the holes of a sparse file, which read as zeroes. A file system without hole support reports everything as
+//! data.
 
 use std::io;
 use std::ops::Range;
@@ -8,18 +9,17 @@ use nix::unistd::{Whence, lseek};
 
 use super::descriptor::Descriptor;
 
-/// The first holes within a range of bytes, at most so many, in order. What lies beyond the end of the file is no hole. It may take as long as
-/// a read does.
+/// The first `holes_max` holes in a byte range, in order, up to the end of the file. May block as long as a read.
 ///
 /// # Errors
-/// The file system's.
+/// `lseek` fails.
 pub fn find(file: &Descriptor, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
     let end = range.end.min(seek(file, 0, Whence::SeekEnd)?.unwrap_or(0));
     let (mut holes, mut at) = (Vec::new(), range.start);
     for _ in 0..holes_max {
         let Some(start) = seek(file, at, Whence::SeekHole)?.filter(|start| *start < end) else { break };
         at = seek(file, start, Whence::SeekData)?.map_or(end, |data| data.min(end));
-        // It may have been filled in between.
+        // The hole may have been filled between the two seeks.
         holes.extend((start < at).then_some(start..at));
         if at == end {
             break;
@@ -28,7 +28,7 @@ pub fn find(file: &Descriptor, range: Range<u64>, holes_max: usize) -> io::Resul
     Ok(holes)
 }
 
-/// `None`: there is no such place. Transfers name their offsets, so nobody minds where the descriptor points.
+/// Calls `lseek`; `None` on `ENXIO`. Moving the file position is harmless, because all transfers use explicit offsets.
 pub(super) fn seek(file: &Descriptor, offset: u64, whence: Whence) -> io::Result<Option<u64>> {
     match lseek(file, offset.cast_signed(), whence) {
         Ok(at) => Ok(Some(at.cast_unsigned())),

@@ -29,7 +29,7 @@ pub fn only_index_with(address: Ipv6Addr) -> Option<u32> {
     index_of(&only.interface_name).ok()
 }
 
-/// The number of an interface, which the address of a link is meant with.
+/// The index of an interface, as used for the scope of a link-local address.
 ///
 /// # Errors
 /// There is no such interface.

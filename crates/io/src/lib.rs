@@ -1,14 +1,14 @@
-//! Buffers and descriptors: everything that asks the kernel for something, and all the unsafe code there is.
+//! The kernel interface layer: buffers, descriptors and system calls. It contains all of the project's unsafe code.
 //!
-//! The data path is one [`ring::Ring`] per thread, which owns every buffer and descriptor of an operation until the
-//! kernel has given it back; aligned memory comes from a [`buffer::BufferPool`]. Offline and bulk work runs in
-//! [`bulk`], which owns no sockets. Both use io_uring or threads, as [`backend`] selects. What moves between threads goes through a [`wake::Mailbox`].
+//! The data path uses one [`ring::Ring`] per thread, which owns an operation's buffers and descriptors until the kernel
+//! completes it. Aligned memory comes from a [`buffer::BufferPool`]. Offline bulk file I/O runs in [`bulk`]. Both use
+//! io_uring or threads, as [`backend`] selects. Threads exchange messages through a [`wake::Mailbox`].
 //!
-//! Invariants: memory given to the kernel is neither freed nor touched before its completion; no error of the kernel
-//! panics; durability is always an explicit fsync, never a flag on a write (some file systems ignore the flag).
+//! Invariants: memory given to the kernel is neither freed nor touched before its completion; no kernel error causes a
+//! panic; durability always uses an explicit fsync, never a write flag, which some file systems ignore.
 //!
-//! Not here: any meaning. No packets, requests, extents or metadata; the one noun taken from `model` is
-//! `model::time::Instant`, because [`clock`] is the only place that may produce it.
+//! This crate knows nothing of packets, requests, extents or metadata. The only type that it takes from `model` is
+//! `model::time::Instant`, which only [`clock`] may produce.
 
 #![allow(unsafe_code, reason = "the one crate that passes buffers and descriptors to the kernel")]
 

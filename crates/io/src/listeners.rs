@@ -1,4 +1,4 @@
-//! Listening sockets besides those of `tcp` and `unix`: for virtual machines, and those that systemd has opened (sd_listen_fds(3)).
+//! vsock listeners for virtual machines, and listeners passed by systemd socket activation (sd_listen_fds(3)).
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -26,7 +26,7 @@ pub fn vsock(port: u32) -> io::Result<OwnedFd> {
     Ok(listener)
 }
 
-/// The port of a vsock; `None` of other sockets.
+/// The local port of a vsock socket; `None` for other sockets.
 #[must_use]
 pub fn vsock_port(socket: &Descriptor) -> Option<u32> {
     getsockname::<VsockAddr>(socket.as_raw_fd())
@@ -47,10 +47,11 @@ pub fn unix_path(socket: &Descriptor) -> Option<PathBuf> {
     Some(getsockname::<UnixAddr>(socket.as_raw_fd()).ok()?.path()?.to_owned())
 }
 
-/// The listeners that this process was started with, each with its name. To be called before anything is opened; gives them once.
+/// Takes the listeners that systemd passed to this process, with their names. Call it before opening any descriptor;
+/// later calls return nothing.
 ///
 /// # Errors
-/// One of them is not there, does not listen, or is a unix socket for everybody.
+/// A descriptor is not open, is not listening, or is a unix socket that any user can connect to.
 pub fn passed() -> io::Result<Vec<(String, Descriptor)>> {
     static IS_TAKEN: AtomicBool = AtomicBool::new(false);
     let variable = |name| std::env::var(name).unwrap_or_default();
@@ -68,7 +69,7 @@ pub fn passed() -> io::Result<Vec<(String, Descriptor)>> {
                 "descriptor {number} is not a listening socket; set Accept=no in the socket unit"
             )));
         }
-        // Whoever can connect to a unix socket is asked for nothing more.
+        // Unix socket clients are not authenticated, so the file mode is the only access control.
         if let Some(address) =
             getsockname::<UnixAddr>(number).ok().filter(|it| it.family() == Some(AddressFamily::Unix))
             && address.path().map(std::fs::metadata).transpose()?.is_none_or(|file| file.mode() & 0o002 != 0)

@@ -1,7 +1,7 @@
-//! Read-only mappings of large files: texts of bitmaps, and images looked at offline.
+//! Read-only mappings of large files, such as bitmap dumps and images inspected offline.
 //!
-//! A mapping is I/O that cannot return an error: a bad sector, or a file that shrinks, ends the process with a signal.
-//! So it is used for offline work on files nobody else changes, never by the daemon for a store it serves.
+//! Mapped I/O cannot return an error: a bad sector or a truncated file kills the process with a signal. Use it only
+//! offline, on files that no other process changes, and never for a store that the daemon serves.
 
 use std::io;
 use std::ops::Deref;
@@ -25,10 +25,10 @@ impl MappedFile {
     /// It cannot be opened or mapped.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         let file = Descriptor::from(std::fs::File::open(path)?);
-        // Asked for by ourselves: a block device says 0 where a file says its length.
+        // Pass the length explicitly, because `stat` reports 0 for a block device.
         let bytes = usize::try_from(geometry::size_of(&file)?).map_err(io::Error::other)?;
-        // SAFETY: the mapping is read-only and belongs to this value. That nobody writes to or truncates the file
-        // meanwhile is the caller's part, stated above: offline work on a store that is locked or at rest.
+        // SAFETY: the mapping is read-only and owned by this value. The caller must ensure that the file is not written
+        // or truncated meanwhile: it is for offline work on a locked or unused store.
         let map = unsafe { MmapOptions::new().len(bytes).map(&file)? };
         // Only a hint.
         let _ = map.advise(Advice::Sequential);

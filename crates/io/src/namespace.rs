@@ -1,7 +1,7 @@
-//! Networks of their own for groups of processes.
+//! Network namespaces for groups of processes.
 //!
-//! A thread is in one namespace, and what it begins, threads and processes, is in the same. A namespace lasts as long as somebody is in
-//! it or has it open; so nothing is left behind, however its users end.
+//! Threads and processes inherit the namespace of the thread that starts them. A namespace exists only while a thread
+//! is in it or a descriptor refers to it, so nothing is left behind however its users exit.
 
 use std::fs::File;
 use std::io;
@@ -14,28 +14,29 @@ use super::descriptor::checked;
 pub struct Namespace(File);
 
 impl Namespace {
-    /// The one that the calling thread is in.
+    /// Opens the calling thread's network namespace.
     ///
     /// # Errors
-    /// There is no `/proc`.
+    /// `/proc` is not mounted.
     pub fn current() -> io::Result<Self> {
         File::open("/proc/thread-self/ns/net").map(Self)
     }
 
-    /// A new one, with nothing but a loopback that is off. The calling thread is in it from now on.
+    /// Creates a network namespace and moves the calling thread into it. It has only a loopback interface, which is
+    /// down.
     ///
     /// # Errors
-    /// No right to do it.
+    /// Permission is denied.
     pub fn begin() -> io::Result<Self> {
         // SAFETY: the call has no pointers, and changes nothing but where this thread's new sockets are.
         checked(unsafe { libc::unshare(libc::CLONE_NEWNET) })?;
         Self::current()
     }
 
-    /// Moves the calling thread into it. Sockets that it has stay where they are.
+    /// Moves the calling thread into this namespace. Existing sockets stay in theirs.
     ///
     /// # Errors
-    /// No right to do it.
+    /// Permission is denied.
     pub fn enter(&self) -> io::Result<()> {
         // SAFETY: the descriptor is open during the call, and the kernel refuses one that is no network namespace.
         checked(unsafe { libc::setns(self.0.as_raw_fd(), libc::CLONE_NEWNET) }).map(drop)

@@ -1,6 +1,7 @@
-//! A device of the kernel's NBD driver, set up over generic netlink. The numbers are those of `linux/nbd-netlink.h`.
+//! Configures a kernel NBD device over generic netlink. The constants are from `linux/nbd-netlink.h`.
 //!
-//! The driver takes a socket on which an export is open already. It never connects by itself, but lets requests wait for the next socket.
+//! The driver takes a socket on which negotiation has finished. It never reconnects by itself, but holds requests until
+//! it gets a new socket.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
@@ -28,37 +29,37 @@ const BACKEND_IDENTIFIER: u16 = 10;
 const SOCK_ITEM: u16 = 1 | NLA_F_NESTED;
 const SOCK_FD: u16 = 1;
 
-/// Of the device, and the unit of its size in sysfs.
+/// The device's block size, and the unit of its size in sysfs.
 const SECTOR_BYTES: u64 = 512;
-/// Command, version, and two bytes that are not used.
+/// The generic netlink header: command, version and two reserved bytes.
 const HEADER_BYTES: usize = 4;
 
-/// A connection whose negotiation is over, with simple replies.
+/// An NBD connection that has finished negotiation and uses simple replies.
 #[derive(Debug)]
 pub struct Opened {
-    /// Nothing was asked on it yet.
+    /// The socket, on which no request has been sent yet.
     pub socket: OwnedFd,
     /// Size of the export.
     pub bytes: u64,
-    /// Its transmission flags.
+    /// The export's transmission flags.
     pub flags: u16,
 }
 
-/// `/dev/nbdN`, as it is to be.
+/// The desired configuration of `/dev/nbdN`.
 #[derive(Debug)]
 pub struct NbdDevice {
     /// N.
     pub index: u32,
-    /// What it is a device of. The driver takes no socket from who names something else (since Linux 5.14).
+    /// The backend identifier. Since Linux 5.14 the driver refuses a new socket that is offered with a different one.
     pub backend: String,
-    /// A request that has no answer for so long is sent again, on a new connection. Whole seconds, at least one.
+    /// The time after which an unanswered request is resent on a new connection. Whole seconds, at least one.
     pub io_timeout: Duration,
-    /// A request that has waited so long for a connection fails. Likewise.
+    /// How long a request waits for a new connection before it fails. Whole seconds, at least one.
     pub reconnect_delay: Duration,
 }
 
 impl NbdDevice {
-    /// Its size, if it is set up, and for this backend.
+    /// The device size in bytes, if the device is configured with this backend identifier.
     #[must_use]
     pub fn bytes(&self) -> Option<u64> {
         let read = |name| fs::read_to_string(format!("/sys/block/nbd{}/{name}", self.index)).ok();
@@ -66,19 +67,21 @@ impl NbdDevice {
         Some(read("size")?.trim().parse::<u64>().ok()? * SECTOR_BYTES)
     }
 
-    /// Sets it up.
+    /// Configures the device with the connection.
     ///
     /// # Errors
-    /// `NotFound`: there is no driver. `ResourceBusy`: it is set up already. `PermissionDenied`: it takes `CAP_SYS_ADMIN`.
+    /// `NotFound`: the driver is missing. `ResourceBusy`: the device is already configured. `PermissionDenied`:
+    /// `CAP_SYS_ADMIN` is needed.
     pub fn connect(&self, opened: &Opened) -> io::Result<()> {
         let facts = [(SIZE_BYTES, opened.bytes), (BLOCK_SIZE_BYTES, SECTOR_BYTES), (SERVER_FLAGS, opened.flags.into())];
         self.tell(CONNECT, opened, &facts)
     }
 
-    /// The driver takes the connection if it knows its own to be dead, and does not say whether it has.
+    /// Offers the driver a replacement connection. The driver takes it only if it knows that its own is dead, and does
+    /// not report whether it did.
     ///
     /// # Errors
-    /// The device is not set up, or for another backend.
+    /// The device is not configured, or has another backend identifier.
     pub fn offer(&self, opened: &Opened) -> io::Result<()> {
         self.tell(RECONFIGURE, opened, &[])
     }
@@ -110,13 +113,13 @@ pub fn set_size(index: u32, bytes: u64) -> io::Result<()> {
     netlink.ask(Message { family, command: RECONFIGURE, attributes }, NLM_F_ACK).map(drop)
 }
 
-/// From now on the calling thread does not wait for writeback when it needs memory: that may be waiting for it. Does nothing without
-/// `CAP_SYS_RESOURCE`.
+/// Marks the calling thread as an I/O flusher, so that its allocations do not wait for writeback, which may depend on
+/// this thread. Does nothing without `CAP_SYS_RESOURCE`.
 pub fn become_io_flusher() {
     let _ = super::io_flusher::set_io_flusher(true);
 }
 
-/// The driver's number among the families. Asking for it loads the module.
+/// Looks up the driver's generic netlink family id. The lookup loads the module.
 fn family(netlink: &mut Netlink) -> io::Result<u16> {
     let attributes = attribute(libc::CTRL_ATTR_FAMILY_NAME as u16, c"nbd".to_bytes_with_nul());
     let question = Message { family: libc::GENL_ID_CTRL as u16, command: libc::CTRL_CMD_GETFAMILY as u8, attributes };
@@ -134,7 +137,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Of any family, in version 1.
+/// A generic netlink message of any family, with version 1.
 struct Message {
     family: u16,
     command: u8,

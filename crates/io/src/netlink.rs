@@ -1,9 +1,10 @@
-//! The kernel's tables of addresses and interfaces, read and changed over netlink.
+//! Reads and changes the kernel's addresses and interfaces over netlink.
 //!
-//! The kernel does what it is asked while the message is being sent, and its answer lies ready when that returns; so these calls are
-//! plain calls, and a runtime would win nothing by waiting for them.
+//! The kernel handles a request during the send call and has the reply ready when it returns, so these calls are
+//! synchronous; async would gain nothing.
 //!
-//! An address can carry a number that says who has set it up (since Linux 5.18), and a time after which the kernel removes it.
+//! An address can carry a protocol number that identifies its creator (since Linux 5.18), and a lifetime after which
+//! the kernel removes it.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,10 +22,10 @@ use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-/// How the kernel writes "for ever".
+/// The kernel's value for an infinite address lifetime.
 const FOREVER: u32 = u32::MAX;
 
-/// The group of messages about interfaces.
+/// The multicast group for interface changes (`RTMGRP_LINK`).
 const LINK_GROUP: u32 = 1;
 
 /// The hardware type of Ethernet and all that looks like it.
@@ -33,15 +34,15 @@ const ETHERNET: u16 = 1;
 /// An interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interface {
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// Its number.
+    /// The interface index.
     pub index: u32,
     /// Its hardware address, if it is Ethernet.
     pub hardware: Option<[u8; 6]>,
-    /// Whether it is switched on.
+    /// Whether the interface is administratively up.
     pub is_on: bool,
-    /// Whether packets can pass.
+    /// Whether the interface is up and has a carrier.
     pub is_running: bool,
 }
 
@@ -52,24 +53,24 @@ pub struct Address {
     pub address: IpAddr,
     /// The length of its prefix.
     pub prefix: u8,
-    /// The interface's number.
+    /// The interface index.
     pub index: u32,
-    /// What `ip address` shows behind it; IPv4 only.
+    /// The label that `ip address` shows; IPv4 only.
     pub label: Option<String>,
     /// The broadcast address.
     pub broadcast: Option<Ipv4Addr>,
-    /// The number of who has set it up; 0 if he has not said.
+    /// The protocol number that identifies the address's creator; 0 if unspecified.
     pub owner: u8,
-    /// For how many seconds the kernel keeps it; `None` is for good.
+    /// The lifetime in seconds, after which the kernel removes the address; `None` if permanent.
     pub seconds: Option<u32>,
-    /// Whether connections from here may come from it.
+    /// Whether outgoing connections may use it as their source address (it is not deprecated).
     pub is_source: bool,
     /// Whether the kernel adds a route to its network.
     pub has_route: bool,
 }
 
 impl Address {
-    /// One for good, that nobody has put his number on.
+    /// Creates a permanent address without an owner number.
     #[must_use]
     pub const fn lasting(address: IpAddr, prefix: u8, index: u32) -> Self {
         let (label, broadcast, seconds) = (None, None, None);
@@ -96,14 +97,14 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
     Ok(found.collect())
 }
 
-/// A way to ask the kernel.
+/// A netlink socket for synchronous requests to the kernel.
 pub struct Netlink {
     socket: Socket,
     sequence: u32,
 }
 
 impl Netlink {
-    /// Opens one, into the network namespace of the calling thread.
+    /// Opens a routing netlink socket in the calling thread's network namespace.
     ///
     /// # Errors
     /// The kernel refused.
@@ -132,16 +133,16 @@ impl Netlink {
         Ok(addresses.collect())
     }
 
-    /// Sets an address up; if `is_new`, only if its interface does not have it.
+    /// Adds or replaces an address. With `is_new`, fails if the interface already has it.
     ///
     /// # Errors
-    /// The kernel refused: the address exists, its interface does not, no right to do it.
+    /// The address exists, the interface does not, or permission is denied.
     pub fn put(&mut self, address: &Address, is_new: bool) -> io::Result<()> {
         let how = if is_new { NLM_F_CREATE | NLM_F_EXCL } else { NLM_F_CREATE | NLM_F_REPLACE };
         self.ask(RouteNetlinkMessage::NewAddress(write(address)), NLM_F_ACK | how).map(drop)
     }
 
-    /// Removes an address. That it is not there is no error.
+    /// Removes an address. A missing address or interface is not an error.
     ///
     /// # Errors
     /// The kernel refused.
@@ -174,7 +175,7 @@ impl Netlink {
         }
     }
 
-    /// Takes the messages of a packet; whether the last one was among them.
+    /// Appends the replies in a packet to `answers`. Returns whether the last reply was among them.
     fn read<M: NetlinkDeserializable>(&self, packet: &[u8], answers: &mut Vec<M>) -> io::Result<bool> {
         let broken = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
         let mut rest = packet;
@@ -182,7 +183,7 @@ impl Netlink {
             let message = NetlinkMessage::<M>::deserialize(rest).map_err(|error| broken(error.to_string()))?;
             let length = usize::try_from(message.header.length).unwrap_or(usize::MAX).next_multiple_of(4);
             rest = rest.get(length..).unwrap_or_default();
-            // What is left of a question that failed half way.
+            // Skip leftover replies to an earlier request that failed midway.
             if message.header.sequence_number != self.sequence {
                 continue;
             }
@@ -198,7 +199,7 @@ impl Netlink {
     }
 }
 
-/// Becomes readable whenever an interface has changed in some way.
+/// A netlink socket that becomes readable whenever an interface changes.
 pub struct InterfaceChanges {
     socket: Socket,
 }
@@ -215,13 +216,13 @@ impl InterfaceChanges {
         Ok(Self { socket })
     }
 
-    /// Takes what has come. What it says is of no interest: who wants to know looks at [`interfaces`].
+    /// Discards one pending notification. Call [`interfaces`] for the current state.
     ///
     /// # Errors
-    /// `WouldBlock` if nothing has come.
+    /// `WouldBlock` if none is pending.
     pub fn take(&self) -> io::Result<()> {
         match self.socket.recv(&mut Vec::with_capacity(1), 0) {
-            // So much has changed that the kernel did not keep it all.
+            // The socket's queue overflowed, which also means that something changed.
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => Ok(()),
             result => result.map(drop),
         }
@@ -241,7 +242,7 @@ fn read(message: &AddressMessage) -> Option<Address> {
     for attribute in &message.attributes {
         match attribute {
             AddressAttribute::Local(ip) => local = Some(*ip),
-            // On a line between two hosts that is the other end.
+            // On a point-to-point link this is the remote address.
             AddressAttribute::Address(ip) => other = Some(*ip),
             AddressAttribute::Label(label) => address.label = Some(label.clone()),
             AddressAttribute::Broadcast(ip) => address.broadcast = Some(*ip),
@@ -264,7 +265,7 @@ fn write(address: &Address) -> AddressMessage {
     message.header.prefix_len = address.prefix;
     message.header.index = address.index;
     message.header.scope = scope(address.address);
-    // The kernel's own search for duplicates takes a second and does not say who it was.
+    // The kernel's duplicate address detection takes a second and does not report the other host.
     message.header.flags =
         if address.address.is_ipv6() { AddressHeaderFlags::Nodad } else { AddressHeaderFlags::empty() };
     let mut flags = AddressFlags::from_bits_retain(message.header.flags.bits().into());
@@ -313,7 +314,7 @@ mod tests {
     fn a_refusal_has_the_kernels_reason() {
         let mut netlink = Netlink::open().unwrap();
         let known = netlink.addresses().unwrap().remove(0);
-        // Without the right to do it that is the reason; nothing is changed in either case.
+        // Without privileges the error is EPERM. Nothing is changed in either case.
         let error = netlink.put(&Address { index: 1 << 30, ..known }, true).unwrap_err();
         assert!([Some(libc::ENODEV), Some(libc::EPERM)].contains(&error.raw_os_error()), "{error}");
         assert!(!netlink.addresses().unwrap().is_empty(), "the next question is answered");

@@ -1,9 +1,9 @@
-//! Copies between our memory and the page cache, many in one system call.
+//! Batches buffered reads and writes, so that one system call copies many buffers to or from the page cache.
 //!
-//! io_uring gives each of them to a thread, and one `pwrite` for each spends a quarter of its time on the way into the kernel and back. The
-//! older `io_submit(2)` does what goes through the page cache before it returns, which is what is wanted here.
+//! io_uring hands each of them to a worker thread, and a separate `pwrite` spends a quarter of its time entering and
+//! leaving the kernel. The older `io_submit(2)` performs buffered I/O synchronously, which is what is needed here.
 //!
-//! Invariant: when [`Copier::copy`] returns, the kernel has none of the buffers.
+//! Invariant: when [`Copier::copy`] returns, the kernel holds none of the buffers.
 
 use std::os::fd::AsRawFd;
 
@@ -14,16 +14,16 @@ use nix::sys::uio::{pread, pwrite};
 use super::buffer::AlignedBuffer;
 use super::descriptor::Descriptor;
 
-/// Copies in one call.
+/// The maximum number of transfers in one batch.
 const BATCH_MAX: usize = 64;
-/// Fewer are cheaper one by one: a batch is two calls.
+/// The minimum batch size. Fewer transfers are cheaper one by one, because a batch takes two system calls.
 const BATCH_MIN: usize = 4;
 
 /// `IOCB_CMD_PREAD` and `IOCB_CMD_PWRITE` of linux/aio_abi.h.
 const READ: u16 = 0;
 const WRITE: u16 = 1;
 
-/// `struct iocb` of the same. The two fields whose order depends on that of bytes are 0.
+/// `struct iocb` of linux/aio_abi.h. The two fields whose order depends on endianness are 0.
 #[repr(C)]
 #[derive(Default)]
 struct ControlBlock {
@@ -48,25 +48,25 @@ struct Ended {
     unused: i64,
 }
 
-/// Our side of a copy.
+/// The direction of a transfer, with its buffer.
 #[derive(Debug)]
 pub enum Direction {
-    /// To be filled.
+    /// Read from the file to fill this buffer.
     Read(AlignedBuffer),
-    /// To be written.
+    /// Write these bytes to the file.
     Write(Bytes),
 }
 
-/// One copy.
+/// One buffered read or write.
 #[derive(Debug)]
 pub struct Transfer {
-    /// Not opened with O_DIRECT.
+    /// The file, which must not be opened with O_DIRECT.
     pub file: Descriptor,
     /// First byte in the file.
     pub offset: u64,
-    /// Which way, and how much.
+    /// The direction, and the buffer that determines the length.
     pub direction: Direction,
-    /// All bytes were copied. Else some may have been; who wants to know why asks again by other means.
+    /// Whether all bytes were copied. If false, some may have been; retry by other means to learn the error.
     pub is_done: bool,
 }
 
@@ -89,14 +89,15 @@ impl Transfer {
     }
 }
 
-/// Takes nothing of the kernel before the first batch.
+/// Performs batches of buffered transfers. Creates its AIO context with the first batch.
 #[derive(Debug, Default)]
 pub struct Copier {
     context: Option<nix::Result<Context>>,
 }
 
 impl Copier {
-    /// Does them in order; one by one where the kernel has no `io_submit`, or `fs.aio-max-nr` is used up.
+    /// Performs the transfers in order. Falls back to one call each if the kernel has no `io_submit` or `fs.aio-max-nr`
+    /// is exhausted.
     pub fn copy(&mut self, transfers: &mut [Transfer]) {
         for batch in transfers.chunks_mut(BATCH_MAX) {
             let mut tried = 0;
@@ -120,7 +121,7 @@ impl Context {
         Errno::result(unsafe { libc::syscall(libc::SYS_io_setup, BATCH_MAX, &raw mut id) }).map(|_| Self(id))
     }
 
-    /// How many of them, from the first on, the kernel has taken.
+    /// Submits a batch and waits for it. Returns how many leading transfers the kernel accepted.
     fn copy(&mut self, batch: &mut [Transfer]) -> usize {
         let mut blocks: Vec<_> = batch.iter_mut().zip(0..).map(|(transfer, index)| transfer.block(index)).collect();
         let pointers: Vec<_> = blocks.iter_mut().map(std::ptr::from_mut).collect();
@@ -165,7 +166,7 @@ mod tests {
             let write = |number: u8| at(u64::from(number) * 10, Direction::Write(vec![number; 10].into()));
             let read = |offset| at(offset, Direction::Read(BufferPool::new().take(4)));
             let mut all: Vec<_> = (0..100).map(write).chain([read(998), read(58), read(8)]).collect();
-            // The kernel takes nothing behind this one.
+            // `io_submit` stops at this transfer.
             all[5].file = std::fs::File::open("/dev/null").unwrap().into();
             Copier { context }.copy(&mut all);
             assert_eq!((0..all.len()).filter(|index| !all[*index].is_done).collect::<Vec<_>>(), [5, 100]);

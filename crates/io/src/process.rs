@@ -1,13 +1,15 @@
-//! Programs run with a deadline: agents, handlers, fence programs. Off the data path; blocks the calling thread.
+//! Runs external programs (agents, handlers, fence programs) with a timeout. Blocks the calling thread; not for the
+//! data path.
 //!
-//! The program gets a process group of its own, and at the deadline the whole group is killed, so nothing it started goes
-//! on doing half of something behind our back. Output is captured up to a limit; what a background child that outlives
-//! the program still writes is not waited for.
+//! The program gets its own process group, and the whole group is killed at the deadline, so that no child continues a
+//! half-finished action. Output is captured up to a limit. Output from a background child that outlives the program is
+//! not waited for.
 //!
-//! Invariant: [`run`] returns soon after the program's end or its deadline, whatever its children or the kernel do.
+//! Invariant: [`run`] returns soon after the program exits or its deadline passes, whatever its children or the kernel
+//! do.
 //!
-//! Nothing runs between fork and exec (no `pre_exec`): the standard library then uses `posix_spawn`, which shares memory
-//! with the parent until exec and so cannot disturb pages that the kernel is transferring to or from.
+//! There is no `pre_exec` hook, so the standard library uses `posix_spawn`. That shares memory with the parent until
+//! exec, and so cannot disturb pages that the kernel is using for I/O.
 
 use std::ffi::OsString;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -31,21 +33,22 @@ const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// How long output is waited for after the program has ended, whatever still arrives.
 const OUTPUT_PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 200 });
 
-/// How long the end of a killed program is waited for. One that waits for a device that does not answer ends with that.
+/// How long to wait for a killed program to exit. One that is blocked on an unresponsive device exits only when the
+/// device responds.
 const KILL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How often a running program is looked at; the interval grows to this.
+/// The upper limit of the growing interval at which a running program is polled.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(20);
 
-/// Begins a program with a limit of descriptors, the first argument. Some programs close all that they could have open, and
-/// others cannot use high numbers.
+/// A shell wrapper that runs a program with the descriptor limit `$0`. Some programs close every possible descriptor,
+/// and others cannot use high numbers.
 const WITH_LIMIT: &str = r#"ulimit -S -n "$0"; exec "$@""#;
 
 /// Begins a program with the default OOM score. The daemon's protection is inherited, and must not extend to a database
 /// that an agent starts.
 const WITH_DEFAULT_OOM_SCORE: &str = r#"{ echo 0 >/proc/self/oom_score_adj; } 2>/dev/null; exec "$@""#;
 
-/// What is to be run.
+/// The program to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Program {
     /// A program and its arguments.
@@ -54,20 +57,20 @@ pub enum Program {
     Shell(String),
 }
 
-/// A program with its surroundings.
+/// A program to run, with its environment, input and timeout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// What is to be run.
+    /// The program to run.
     pub program: Program,
-    /// Variables that are added to, or if `clear_environment` instead of, our own.
+    /// Variables added to the inherited environment.
     pub environment: Vec<(OsString, OsString)>,
-    /// Whether our own variables are withheld, but for `PATH`.
+    /// Whether to inherit only `PATH` instead of the whole environment.
     pub clear_environment: bool,
     /// Bytes for its standard input.
     pub input: Vec<u8>,
-    /// Where it runs, if not where we do.
+    /// The working directory; `None` to inherit it.
     pub directory: Option<PathBuf>,
-    /// After how long it is killed.
+    /// The timeout after which the program is killed.
     pub deadline: Duration,
 }
 
@@ -100,15 +103,15 @@ impl Command {
 /// How a program ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// By itself, with this code.
+    /// It exited with this code.
     Code(i32),
-    /// By a signal.
+    /// It was killed by this signal.
     Signal(i32),
     /// Killed at the deadline.
     Deadline,
 }
 
-/// What a program that ran has left.
+/// The exit status and captured output of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// How it ended.
@@ -120,14 +123,14 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether it ended by itself with code 0.
+    /// Whether the program exited with code 0.
     #[must_use]
     pub fn is_success(&self) -> bool {
         self.exit == Exit::Code(0)
     }
 }
 
-/// What can go wrong with running a program at all.
+/// A failure to start or wait for a program.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
     /// The command has no program.
@@ -136,17 +139,17 @@ pub enum ProcessError {
     /// It could not be started.
     #[error("{program}: cannot be started: {source}")]
     Start {
-        /// Which.
+        /// The program's name.
         program: String,
-        /// Why not.
+        /// The OS error.
         source: io::Error,
     },
-    /// It could not be watched.
+    /// Waiting for the program failed.
     #[error("cannot wait for {program}: {source}")]
     Watch {
-        /// Which.
+        /// The program's name.
         program: String,
-        /// Why not.
+        /// The OS error.
         source: io::Error,
     },
 }
@@ -160,7 +163,7 @@ pub fn run(command: &Command) -> Result<Report, ProcessError> {
     let deadline = super::clock::now() + command.deadline;
     let begun = connect(&mut prepared, &command.input)
         .and_then(|streams| Ok((without_io_flusher(|| prepared.spawn())?, streams)));
-    // It has our ends of the pipes: output would never end.
+    // `prepared` holds the child's ends of the pipes. While they stay open here, the output never reaches EOF.
     drop(prepared);
     let (child, [output, errors]) = match begun {
         Ok(begun) => begun,
@@ -200,7 +203,7 @@ fn prepare(command: &Command) -> Result<(std::process::Command, String), Process
     Ok((prepared, program.to_string_lossy().into_owned()))
 }
 
-/// The same program with so many descriptors.
+/// Wraps the command in a shell that sets the soft descriptor limit, if one is given.
 fn limited(arguments: Vec<OsString>, descriptors: Option<u64>) -> Vec<OsString> {
     match descriptors {
         Some(limit) if !arguments.is_empty() => {
@@ -230,7 +233,7 @@ fn watch(mut child: Child, deadline: Instant) -> io::Result<Option<ExitStatus>> 
     }
     kill_group(&mut child);
     if wait_until(&mut child, super::clock::now() + KILL_PATIENCE)?.is_none() {
-        // Without a thread it stays a zombie until we end, which harms nobody.
+        // If no thread can be started, the child stays a zombie until this process exits, which is harmless.
         let _ = thread::Builder::new().name("reaper".to_owned()).spawn(move || child.wait());
     }
     Ok(None)
@@ -253,15 +256,15 @@ fn wait_until(child: &mut Child, deadline: Instant) -> io::Result<Option<ExitSta
 }
 
 fn kill_group(child: &mut Child) {
-    // The child has not been waited for, so its number, which is its group's, still is its own.
+    // The child has not been reaped, so its process id, which is also its group id, cannot have been reused.
     if let Ok(process) = i32::try_from(child.id()) {
         let _ = killpg(Pid::from_raw(process), Signal::SIGKILL);
     }
     let _ = child.kill();
 }
 
-/// Gives a program its streams; what it writes to the last two arrives here. Each has a thread of its own, and they are there
-/// before the program is: one that nobody can listen to is not begun.
+/// Sets up the program's standard streams, and returns receivers for stdout and stderr. Their threads start first, so a
+/// program whose output cannot be read is never started.
 fn connect(prepared: &mut std::process::Command, input: &[u8]) -> io::Result<[Receiver<Vec<u8>>; 2]> {
     let (stdin, our_stdin) = io::pipe()?;
     let (our_stdout, stdout) = io::pipe()?;
@@ -279,7 +282,7 @@ fn capture(mut stream: PipeReader) -> io::Result<Receiver<Vec<u8>>> {
         let mut listener = Some(sender);
         let mut room = OUTPUT_BYTES_MAX;
         let mut buffer = [0; 8192];
-        // Also when nobody listens any more: a background child would get a signal for writing.
+        // Keep reading after the receiver is gone, or a background child would get SIGPIPE.
         while let Ok(count @ 1..) = stream.read(&mut buffer) {
             let piece = buffer[..count.min(room)].to_vec();
             room -= piece.len();
@@ -290,7 +293,7 @@ fn capture(mut stream: PipeReader) -> io::Result<Receiver<Vec<u8>>> {
     Ok(receiver)
 }
 
-/// What has arrived until then, or until the stream has ended or is full.
+/// Collects output until the deadline, the end of the stream, or the size limit.
 fn collect(stream: &Receiver<Vec<u8>>, deadline: Instant) -> Vec<u8> {
     let mut output = Vec::new();
     // With no time left this still takes what is there, which is no more than the limit.
@@ -379,7 +382,7 @@ mod tests {
         assert!(super::super::clock::now().since(began) < Duration::from_secs(25));
     }
 
-    /// It fills the pipe's limit at once, and never ends its output.
+    /// The background child reaches the output limit at once, and keeps writing.
     #[test]
     fn output_beyond_the_limit_is_not_waited_for() {
         let began = super::super::clock::now();

@@ -1,4 +1,4 @@
-//! Random numbers from the kernel, for generation ids, nonces and seeds. The machines get them as arguments.
+//! Random numbers from the kernel, for generation ids, nonces and seeds. The state machines receive them as arguments.
 
 use std::io;
 

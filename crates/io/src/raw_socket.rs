@@ -1,16 +1,17 @@
-//! Whole Ethernet frames, sent and received on one interface.
+//! Sends and receives raw Ethernet frames on one interface.
 //!
-//! The kernel passes on only the frames that a caller has named by some of their words, so that a busy network costs nothing.
+//! A BPF filter in the kernel passes only the frames that match the caller's patterns, so a busy network costs no CPU
+//! time here.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use super::descriptor::checked;
 
-/// The program of a filter must jump over the rest of a row, with a distance of 8 bits.
+/// The maximum number of words in a filter row. A BPF jump over the rest of a row has an 8-bit offset.
 const WORDS_MAX: usize = 64;
 
-/// Loads the word at an offset; keeps some of its bits; compares; ends with the number of bytes to pass on.
+/// BPF opcodes: load the word at an offset, mask it, compare it, and return the number of bytes to pass.
 const LOAD: u16 = 0x20;
 const AND: u16 = 0x54;
 const EQUALS: u16 = 0x15;
@@ -23,15 +24,16 @@ pub struct RawSocket {
 }
 
 impl RawSocket {
-    /// Opens one, not blocking. `rows` are the frames that are received: those in which every word of some row, given as its offset,
-    /// the bits that count and their value, is as it says. A frame that ends before one of the words that are looked at is not received.
+    /// Opens a non-blocking socket that receives the frames matching any of `rows`. A row matches if each of its
+    /// `[offset, mask, value]` words does. A frame too short for a tested word is dropped.
     ///
     /// # Errors
-    /// No right to do it, no such interface, or a row with more than 64 words.
+    /// Permission is denied, the interface does not exist, or a row has more than 64 words.
     pub fn open(interface: u32, ethertype: u16, rows: &[Vec<[u32; 3]>]) -> io::Result<Self> {
         let filter = program(rows)?;
-        // Of no type, so nothing arrives before the filter is there.
-        // SAFETY: the call has no pointers, and the descriptor it returns is nobody else's.
+        // Protocol 0 receives nothing, so no frame arrives before the filter is attached.
+        //
+        // SAFETY: the call has no pointers, and the returned descriptor has no other owner.
         let socket = unsafe {
             let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
             OwnedFd::from_raw_fd(checked(libc::socket(libc::AF_PACKET, kind, 0))?)
@@ -73,10 +75,10 @@ impl RawSocket {
         Ok(())
     }
 
-    /// Receives a frame, or as much of it as there is room for.
+    /// Receives a frame, truncated to the buffer.
     ///
     /// # Errors
-    /// `WouldBlock` if there is none; the interface has gone down, which is said once.
+    /// `WouldBlock` if none is pending. If the interface has gone down, that is reported once.
     pub fn receive(&self, frame: &mut [u8]) -> io::Result<usize> {
         Ok(nix::sys::socket::recv(self.socket.as_raw_fd(), frame, nix::sys::socket::MsgFlags::empty())?)
     }
@@ -88,7 +90,7 @@ impl AsRawFd for RawSocket {
     }
 }
 
-/// For each row: load, mask and compare each word, and at the first that differs go on with the next row.
+/// Compiles the rows to BPF: load, mask and compare each word, and jump to the next row at the first mismatch.
 fn program(rows: &[Vec<[u32; 3]>]) -> io::Result<Vec<libc::sock_filter>> {
     let step = |code, jf, k| libc::sock_filter { code, jt: 0, jf, k };
     let mut program = Vec::new();
@@ -111,7 +113,7 @@ fn program(rows: &[Vec<[u32; 3]>]) -> io::Result<Vec<libc::sock_filter>> {
 mod tests {
     use super::*;
 
-    /// What the kernel does with a program, in the four instructions that are used.
+    /// Interprets the four BPF instructions in use, and returns whether the frame passes.
     fn passes(program: &[libc::sock_filter], frame: &[u8]) -> bool {
         let (mut at, mut word) = (0, 0);
         loop {

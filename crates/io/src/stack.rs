@@ -1,4 +1,5 @@
-//! What lies under a file or a block device, as sysfs tells it: partitions on disks, mapped devices on their parts, loop devices on files.
+//! Finds the block devices under a file or device through sysfs: a partition's disk, a mapped device's components, a
+//! loop device's file.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -6,19 +7,20 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
 
-/// More than any real stack has; names of files may lead in a circle.
+/// The limit on layers. It exceeds any real stack, and stops cycles through backing file names.
 const LAYERS_MAX: usize = 64;
 
 /// One block device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layer {
-    /// As the kernel calls it: `sda1`, `dm-3`, `nbd0`.
+    /// The kernel's name for the device: `sda1`, `dm-3`, `nbd0`.
     pub name: String,
-    /// Of a loop device: its file.
+    /// The backing file, if this is a loop device.
     pub file: Option<PathBuf>,
 }
 
-/// All devices that a write to this path passes, the uppermost first. None for what is not there, or on a file system that names no device.
+/// All block devices that a write to `path` passes through, topmost first. Empty if the path does not exist or its file
+/// system has no block device.
 #[must_use]
 pub fn below(path: &Path) -> Vec<Layer> {
     let (mut layers, mut open) = (Vec::new(), Vec::from_iter(folder_of(path)));
@@ -33,7 +35,7 @@ pub fn below(path: &Path) -> Vec<Layer> {
     layers
 }
 
-/// Where sysfs describes the device that this is, or lies on.
+/// The sysfs directory of the block device that `path` is, or is stored on.
 fn folder_of(path: &Path) -> Option<PathBuf> {
     let found = fs::metadata(path).ok()?;
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };

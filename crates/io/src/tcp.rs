@@ -1,7 +1,7 @@
-//! TCP sockets: listeners, and sockets about to connect.
+//! Creates and configures listening and connecting TCP sockets.
 //!
-//! They are in blocking mode, which is what a ring wants: it waits for them by itself, while it answers EAGAIN for a
-//! socket in non-blocking mode (the ring copes, at the price of a poll). [`set_nonblocking`] is for use with tokio.
+//! They are in blocking mode, in which a ring waits for them directly. A non-blocking socket returns EAGAIN, which
+//! costs the ring an extra poll. [`set_nonblocking`] is for use with tokio.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +16,7 @@ use nix::sys::socket::{
 
 use super::descriptor::checked;
 
-/// Connections that wait to be accepted: all peers and clients of a resource coming back at once.
+/// The listen backlog: enough for all peers and clients of a resource reconnecting at once.
 const BACKLOG: i32 = 128;
 
 /// What can go wrong with a socket.
@@ -25,11 +25,11 @@ pub enum SocketError {
     /// A system call failed on an address.
     #[error("{address}: cannot {action}: {source}")]
     Address {
-        /// Which address.
+        /// The socket address or path.
         address: String,
         /// What was attempted.
         action: &'static str,
-        /// Why not.
+        /// The OS error.
         source: io::Error,
     },
     /// A system call failed.
@@ -37,13 +37,13 @@ pub enum SocketError {
     System {
         /// What was attempted.
         action: &'static str,
-        /// Why not.
+        /// The OS error.
         source: io::Error,
     },
 }
 
 impl SocketError {
-    /// Whether somebody else has the address.
+    /// Whether the error is `EADDRINUSE`.
     #[must_use]
     pub fn is_in_use(&self) -> bool {
         let (Self::Address { source, .. } | Self::System { source, .. }) = self;
@@ -51,16 +51,16 @@ impl SocketError {
     }
 }
 
-/// What a connection may be tuned by. `None` leaves the kernel's own.
+/// Socket options for a TCP connection. `None` keeps the kernel's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamOptions {
-    /// Bytes the kernel may hold for the peer.
+    /// The send buffer size in bytes (`SO_SNDBUF`).
     pub send_buffer: Option<usize>,
-    /// Bytes the kernel may hold for us.
+    /// The receive buffer size in bytes (`SO_RCVBUF`).
     pub receive_buffer: Option<usize>,
     /// How long sent bytes may stay unacknowledged before the connection is given up.
     pub user_timeout: Option<Duration>,
-    /// After how much silence, and then how often, the peer is asked whether it is there.
+    /// The idle time before the first keepalive probe, and the interval between probes.
     pub keepalive: Option<Duration>,
 }
 
@@ -85,10 +85,10 @@ pub fn listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd,
     Ok(socket)
 }
 
-/// Listens (again) on a socket that [`listener`] made.
+/// Starts or resumes listening on a socket from [`listener`].
 ///
 /// # Errors
-/// Somebody else listens on its address by now.
+/// Another socket now listens on its address.
 pub fn begin_listening(socket: &impl AsFd) -> Result<(), SocketError> {
     let result = Backlog::new(BACKLOG).and_then(|backlog| listen(socket, backlog));
     result.map_err(|error| match local_address(socket) {
@@ -97,13 +97,13 @@ pub fn begin_listening(socket: &impl AsFd) -> Result<(), SocketError> {
     })
 }
 
-/// Stops listening: who connects is refused, who waits to be accepted is reset, an accept under way fails. The socket
-/// keeps its address for [`begin_listening`], if the port was not left to the kernel.
+/// Stops listening: new connections are refused, queued ones are reset, and a pending accept fails. The socket keeps
+/// its address for [`begin_listening`], unless the kernel chose the port.
 ///
 /// # Errors
-/// The socket does not listen.
+/// The socket is not listening.
 pub fn stop_listening(socket: &impl AsFd) -> Result<(), SocketError> {
-    // On a socket that listens this is Linux's way to make it one that does not.
+    // On Linux, shutting down a listening socket makes it stop listening.
     shutdown(socket.as_fd().as_raw_fd(), Shutdown::Read).map_err(system("stop listening"))
 }
 
@@ -137,7 +137,7 @@ pub fn connecting(peer: SocketAddr, source: Option<IpAddr>, options: &StreamOpti
     Ok(socket)
 }
 
-/// Tunes a connection: no delay for small packets, and what the options say.
+/// Sets `TCP_NODELAY` and the given options on a connection.
 ///
 /// # Errors
 /// The kernel refused.
@@ -194,8 +194,8 @@ fn stream_socket(address: SocketAddr) -> nix::Result<OwnedFd> {
     socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)
 }
 
-/// Sets the buffers that the options name, whatever the system's own limit is; without the right to pass it (CAP_NET_ADMIN) as far
-/// as it allows.
+/// Sets the socket buffer sizes from `options`. With CAP_NET_ADMIN they may exceed the sysctl limits; otherwise they
+/// are capped.
 ///
 /// # Errors
 /// The kernel refused.
@@ -219,7 +219,7 @@ pub fn set_buffers(socket: &impl AsFd, options: &StreamOptions) -> Result<(), So
     Ok(())
 }
 
-/// Says it once: each connection would say the same. The kernel grants, and tells, twice what was asked for.
+/// Warns, once per process, that a sysctl capped a buffer. The kernel grants and reports twice the requested size.
 fn warn_of_limit(once: &Once, limit: &str, wanted: usize, got: usize) {
     if got / 2 < wanted {
         once.call_once(|| {
@@ -312,7 +312,7 @@ mod tests {
         let socket = connecting("127.0.0.1:9".parse().unwrap(), None, &options).unwrap();
         let may_pass_limits = setsockopt(&socket, sockopt::SndBufForce, &wanted).is_ok();
         let got = getsockopt(&socket, sockopt::SndBuf).unwrap();
-        // Without the right to it the limit counts, and that is no error.
+        // Without CAP_NET_ADMIN the sysctl limit applies, which is not an error.
         assert_eq!(got, if may_pass_limits { 2 * wanted } else { wanted });
     }
 

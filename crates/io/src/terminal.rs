@@ -1,4 +1,4 @@
-//! What a terminal tells about itself.
+//! Queries the size of a terminal.
 
 use std::os::fd::{AsFd, AsRawFd};
 
@@ -10,7 +10,7 @@ pub fn columns(terminal: impl AsFd) -> Option<usize> {
     window(terminal).map(|(columns, _)| columns)
 }
 
-/// Its columns and rows.
+/// The terminal's size as `(columns, rows)`; `None` if it is not a terminal or the size is unknown.
 #[must_use]
 pub fn window(terminal: impl AsFd) -> Option<(usize, usize)> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };

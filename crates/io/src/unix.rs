@@ -1,4 +1,4 @@
-//! Unix-domain sockets: listeners whose path outlives a crash of their owner.
+//! Unix-domain sockets, including listeners that replace a stale socket file left by a crash.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,21 +10,22 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair
 
 use super::tcp::{SocketError, system};
 
-/// Who may connect unless the caller says otherwise: the owner.
+/// The mode of a listener's socket file: only the owner may connect.
 const OWNER_ONLY: u32 = 0o600;
 
-/// The kernel grants twice that. With its default a long send sleeps five times a MiB; more than this gains nothing.
+/// The send buffer to request; the kernel doubles it. With the default, a long send sleeps five times per MiB. Larger
+/// gains nothing.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 
-/// A socket that listens at the path, for the owner only. A socket left there by a process that is gone is removed; one
-/// that somebody listens on, or a file of another kind, is left alone.
+/// Creates a listener at `path` that only the owner can connect to. Removes a stale socket file, but leaves a live
+/// socket or any other file alone.
 ///
 /// # Errors
-/// The path is in use or cannot be made.
+/// The path is in use or cannot be created.
 pub fn listener(path: &Path) -> Result<OwnedFd, SocketError> {
     let fail = |action| move |source| at(path, action, source);
     remove_stale(path)?;
-    // Made under another name and then moved: there is no moment at which others could connect.
+    // Bind under a temporary name and set the mode first, so that other users can never connect at `path`.
     let draft = path.with_extension(format!("{}.new", std::process::id()));
     let _ = std::fs::remove_file(&draft);
     let listener = UnixListener::bind(&draft).map_err(fail("listen at"))?;
@@ -36,17 +37,17 @@ pub fn listener(path: &Path) -> Result<OwnedFd, SocketError> {
     Ok(listener.into())
 }
 
-/// A connection to the socket at the path.
+/// Connects to the socket at `path`.
 ///
 /// # Errors
-/// Nobody listens there.
+/// No process listens there.
 pub fn connect(path: &Path) -> Result<OwnedFd, SocketError> {
     UnixStream::connect(path).map(OwnedFd::from).map_err(|source| at(path, "connect to", source))
 }
 
-/// Lets a connection hold more of what is sent, as far as `net.core.wmem_max` allows. TCP does that by itself.
+/// Enlarges a unix socket's send buffer, up to `net.core.wmem_max`. TCP does that automatically.
 pub fn widen(socket: &OwnedFd) {
-    // Without it everything works, a little slower.
+    // A failure only costs a little speed.
     let _ = setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER_BYTES);
 }
 

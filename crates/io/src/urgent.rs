@@ -1,14 +1,15 @@
-//! A thread with a runtime of its own, which the kernel prefers to others: for little work that must not be late on a busy machine.
+//! A high-priority thread with its own tokio runtime, for small tasks that must not be delayed on a busy machine.
 
 use std::io;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// Nine times the share of an ordinary thread. No real-time class: a mistake must not take the machine.
+/// Gives nine times the CPU share of an ordinary thread. No real-time class, so that a bug cannot starve the machine.
 const NICENESS: i32 = -10;
 
-/// The thread; it ends, with its tasks, when this is dropped. Programs must not be started from it: they would inherit its rank.
+/// A high-priority runtime thread, which ends with its tasks when dropped. Do not start programs from it: they would
+/// inherit its priority.
 #[derive(Debug)]
 pub struct UrgentThread {
     runtime: Handle,
@@ -16,10 +17,10 @@ pub struct UrgentThread {
 }
 
 impl UrgentThread {
-    /// Begins it. Without `CAP_SYS_NICE` it is a thread like others.
+    /// Starts the thread. Without `CAP_SYS_NICE` it has normal priority.
     ///
     /// # Errors
-    /// The system has no thread or descriptor left.
+    /// No thread or descriptor is available.
     pub fn start(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().thread_name(name).enable_all().build()?;
         let ((end, ended), handle) = (oneshot::channel(), runtime.handle().clone());
@@ -30,7 +31,7 @@ impl UrgentThread {
         Ok(Self { runtime: handle, _end: end })
     }
 
-    /// Where its tasks are begun.
+    /// The handle for spawning tasks on this thread.
     #[must_use]
     pub fn runtime(&self) -> &Handle {
         &self.runtime

@@ -132,7 +132,8 @@ impl Flight {
                 Call::Disk(DiskCall::Fallocate { offset, len, mode })
             }
             Operation::Discard { file, offset, len } => Call::Disk(discard(file, *offset, *len)),
-            // A ring cannot seek: this only takes its turn, and the helper thread does the work.
+            // io_uring cannot seek. The no-op keeps the operation's place in the queue, then the helper thread does the
+            // work.
             Operation::FindHoles { .. } => Call::Nop,
             Operation::Recv { chunk, len, .. } => {
                 let len = chunk.remaining().min(*len).min(TRANSFER_BYTES_MAX);
@@ -144,7 +145,8 @@ impl Flight {
                 Call::Socket(SocketCall::RecvMsg { header: pinned.header(), len })
             }
             Operation::SendMsg { pieces, .. } => {
-                // A peer that is gone is an error, not a signal; after a short send the kernel itself goes on, if it may wait.
+                // Report a closed peer as an error instead of SIGPIPE. Unless the send is quiet, the kernel continues
+                // after a short send.
                 let flags = libc::MSG_NOSIGNAL | if self.is_quiet { libc::MSG_DONTWAIT } else { libc::MSG_WAITALL };
                 Call::Socket(match pieces {
                     Pieces::One(bytes) => {

@@ -1,18 +1,18 @@
-//! One operation on its way: which entries it puts into the queue, and what their completions mean.
+//! A `Flight` is one operation in progress. It produces the queue entries, and interprets their completions.
 //!
 //! ```text
-//!            ┌───────────── Again: short, interrupted, next means ────────────┐
+//!            ┌───────────── Again: short, interrupted, fallback ──────────────┐
 //!            v                                                                │
 //! push ─> prepare ─> 1 or 2 entries in flight ─> on_result ... last one ─> judge ─> Finished
 //!                                                                             └───> Help: a call on the helper thread
 //! ```
 //!
-//! A durable write is a write with a linked data sync; a connect with a time limit has a linked timeout. The second
-//! entry of such a pair is the `linked` one. A flight is judged only when the kernel owes nothing any more, so its
-//! buffers are at rest whenever this file's decisions look at them.
+//! A durable write has a linked data sync, and a connect with a time limit has a linked timeout. The second entry of
+//! such a pair is the `linked` one. `judge` runs only after all entries have completed, so the kernel is not using the
+//! buffers then.
 //!
-//! Invariants: a linked sync counts only if it ended after its write did; whatever the kernel did with the link (a short
-//! write breaks it), the write is reported durable only after a sync that followed all of its bytes.
+//! Invariants: a linked sync counts only if it completed after its write. Even if the link breaks (a short write does
+//! that), a write is reported durable only after a sync that followed all of its bytes.
 
 use std::io;
 
@@ -25,18 +25,19 @@ use crate::descriptor::Descriptor;
 /// The bit of an entry's user data that marks the linked one.
 pub(super) const LINKED: u64 = 1 << 31;
 
-/// What the next entries are to do.
+/// The part of an operation that the next queue entries perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The operation proper.
     Main,
     /// Only the sync of a durable write whose link was broken.
     Sync,
-    /// Wait until the socket is ready: it was in non-blocking mode and said EAGAIN.
+    /// Poll until the socket is ready, because it is non-blocking and returned EAGAIN.
     Ready,
 }
 
-/// How `WriteZeroes` goes about whole units of space; each falls back to the next that is left. Ragged ends are written.
+/// The method that `WriteZeroes` uses for aligned ranges. Each falls back to the next. Unaligned ends are always
+/// written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ZeroMeans {
     Punch,
@@ -44,9 +45,9 @@ pub(super) enum ZeroMeans {
     Write,
 }
 
-/// What is to be done with a flight after a completion.
+/// The next step for a flight after a completion.
 pub(super) enum Step {
-    /// The kernel still owes an entry.
+    /// Another entry has yet to complete.
     Wait,
     /// Prepare it again.
     Again,
@@ -60,11 +61,11 @@ pub(super) struct Flight {
     pub(super) operation: Operation,
     pub(super) tag: u64,
     pub(super) generation: u32,
-    /// Entries whose completion the kernel still owes.
+    /// The number of entries that have not completed yet.
     pub(super) pending: u32,
-    /// Nothing new may be begun for it.
+    /// The operation was cancelled, so no further entries may be submitted.
     pub(super) cancelled: bool,
-    /// Its next entry waits for nothing, and wakes nobody.
+    /// The next entry is a non-blocking send whose completion does not end the ring's wait.
     pub(super) is_quiet: bool,
     pub(super) stage: Stage,
     /// Bytes moved by completed entries.
@@ -101,7 +102,7 @@ impl Flight {
         }
     }
 
-    /// Gives up what is used again.
+    /// Ends the flight: returns its pinned structures to the free list, and its operation to the caller.
     pub(super) fn land(self, free: &mut FreeList) -> Operation {
         if let Some(pinned) = self.pinned {
             free.give_back(pinned);
@@ -126,7 +127,7 @@ impl Flight {
         Submission { user_data, descriptor: self.descriptor(), call, linked, needs_worker }
     }
 
-    /// Takes in one completion.
+    /// Records the result of one entry, and returns the next step.
     pub(super) fn on_result(&mut self, is_linked: bool, result: i32) -> Step {
         assert!(self.pending > 0, "the kernel completes an entry once");
         self.pending -= 1;
@@ -139,7 +140,7 @@ impl Flight {
         if self.pending > 0 { Step::Wait } else { self.judge() }
     }
 
-    /// Takes in what the helper thread says.
+    /// Finishes the operation with the helper thread's result.
     pub(super) fn on_helped(&mut self, result: io::Result<Outcome>) -> Step {
         match result {
             Ok(outcome) => Step::Finished(Ok(outcome)),
@@ -170,7 +171,7 @@ impl Flight {
         })
     }
 
-    /// The means for the next part of a `WriteZeroes`, and its length.
+    /// The method and length for the next part of a `WriteZeroes`.
     pub(super) fn zero_part(&self) -> (ZeroMeans, u64) {
         let Operation::WriteZeroes { file, offset, len, .. } = &self.operation else {
             unreachable!("called for zeroes only");

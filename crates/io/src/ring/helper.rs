@@ -17,7 +17,7 @@ use crate::wake::{Mailbox, Waker};
 /// `_IO(0x12, 119)` of linux/fs.h.
 pub(super) const BLKDISCARD: libc::Ioctl = 0x1277;
 
-/// What the thread can do.
+/// A blocking request for the helper thread.
 pub(super) enum Job {
     Discard { file: Descriptor, offset: u64, len: u64 },
     FindHoles { file: Descriptor, range: Range<u64>, holes_max: usize },

@@ -1,4 +1,4 @@
-//! What completions mean: finished, go on, or go about it differently.
+//! Interprets completions: the operation finishes, continues, or falls back to another method.
 
 use std::io;
 
@@ -8,17 +8,17 @@ use super::operation::{Operation, Outcome, RingError, Span};
 use crate::buffer::Chunk;
 use crate::descriptor::{DescriptorKind, owned};
 
-/// How often in a row an operation is begun again without progress (EAGAIN, EINTR) before that is an error. A file
-/// system that keeps saying so would otherwise burn a CPU for ever.
+/// The limit on consecutive retries without progress (EAGAIN, EINTR). Without it, a file system that always returns
+/// these would spin a CPU forever.
 const RETRIES_MAX: u32 = 64;
 
 impl Flight {
-    /// Decides after the last completion of a stage.
+    /// Decides the next step once all entries of a stage have completed.
     pub(super) fn judge(&mut self) -> Step {
         let has_failed = |result: &i32| *result < 0 && !is_passing(-result) && *result != -libc::ECANCELED;
         let sync = if matches!(self.stage, Stage::Sync) { self.main } else { self.linked };
         if let (Operation::WriteAt { .. }, Some(result)) = (&self.operation, sync.filter(has_failed)) {
-            // Whatever has become of the write: the kernel does not say it a second time.
+            // Report a failed sync whatever the write returned, because the kernel reports it only once.
             return Step::Finished(Err(RingError::NotDurable(io::Error::from_raw_os_error(-result))));
         }
         let result = self.main.unwrap_or(-libc::EIO);
@@ -55,7 +55,7 @@ impl Flight {
                 let total = *len;
                 let count = match self.zero_part() {
                     (ZeroMeans::Write, _) => count,
-                    // All of it, and the result is 0.
+                    // `fallocate` returns 0 after handling the whole part.
                     (ZeroMeans::Punch | ZeroMeans::Zero, part) => usize::try_from(part).expect("64 bits fit"),
                 };
                 match self.on_transferred(count, total) {
@@ -104,7 +104,7 @@ impl Flight {
         }
     }
 
-    /// All bytes of a durable write are with the file; was the linked sync one that covered them?
+    /// Finishes a fully written durable write if the linked sync covered it, and otherwise schedules a separate sync.
     fn on_written_durably(&mut self) -> Step {
         match self.linked {
             Some(0) if self.linked_in_order => Step::Finished(Ok(Outcome::Transferred(self.done))),
@@ -125,7 +125,7 @@ impl Flight {
             _ if errno == libc::ECANCELED => Step::Finished(Err(self.cancellation())),
             Operation::Connect { .. } | Operation::Close { .. } => Step::Finished(Err(self.system(errno))),
             _ if is_passing(errno) => self.retry(errno),
-            // EINVAL: of a range or mode that this file does not like.
+            // EINVAL means that the file does not support this range or mode.
             Operation::WriteZeroes { .. }
                 if (is_unsupported(errno) || errno == libc::EINVAL) && self.zero_part().0 != ZeroMeans::Write =>
             {
@@ -138,7 +138,7 @@ impl Flight {
                 // Kernels before 6.12 know the discard of a block device only as an ioctl, which blocks.
                 Step::Help(Job::Discard { file: file.clone(), offset: *offset, len: *len })
             }
-            // The rest of a read with O_DIRECT that met the end of the file begins unaligned.
+            // After a short O_DIRECT read at the end of the file, the retry is unaligned and fails with EINVAL.
             Operation::ReadAt { buffer, .. } if errno == libc::EINVAL && self.done > 0 => {
                 Step::Finished(Err(self.short_transfer(buffer.len() as u64)))
             }

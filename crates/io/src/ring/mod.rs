@@ -1,7 +1,8 @@
-//! The I/O queue of one thread: operations go in as values that own their buffers, and come out whole.
+//! A per-thread asynchronous I/O queue. Each operation owns its buffers, and is returned with them on completion.
 //!
-//! A ring runs on one of two back ends (see [`backend`]): io_uring, or epoll with a pool of disk threads. A back end only
-//! performs single system calls. Short transfers, durability and fallbacks are decided here, in the same way for both.
+//! A ring runs on one of two back ends (see [`backend`]): io_uring, or epoll with a pool of disk threads. A back end
+//! only performs single system calls. Short transfers, durability and fallbacks are handled here, in the same way for
+//! both.
 //!
 //! ```text
 //!  push ──> [queue, or backlog while it is full] ── submit_and_wait: one system call ──> kernel
@@ -9,20 +10,20 @@
 //!  completions <── finished <── judged: go on with the rest, or done <─────────────────────┘
 //! ```
 //!
-//! Everything that is ready goes to the kernel in one enter, and that enter waits for the next completion but a quiet send's.
-//! Durability is asked for as a sync operation: a FLUSH is `Fsync`, a FUA write is `WriteAt { durable: true }`, which
-//! links a data sync behind the write. Write flags for that (RWF_DSYNC) are never used: on a file of a FUSE file system
-//! they are silently ignored.
+//! One system call submits everything queued and waits for the next completion, not counting quiet sends
+//! (`send_quietly`). Durability always uses a sync operation: a FLUSH is `Fsync`, and a FUA write is `WriteAt {
+//! durable: true }`, which links a data sync after the write. RWF_DSYNC is never used, because FUSE file systems
+//! silently ignore it.
 //!
-//! Invariants: memory named by an entry belongs to a flight in the table until all completions of that flight have been
-//! reaped; short transfers never reach the caller (the rest is done, or it is an error); operations begin in the order of
-//! `push`, but complete, and take effect, in any order: who needs order waits for the completion.
+//! Invariants: a `Flight` (an operation in progress) owns the memory that its entries refer to until all its
+//! completions are reaped. The caller never sees a short transfer: the ring completes it or reports an error.
+//! Operations start in `push` order but complete and take effect in any order; to order them, wait for the completion.
 //!
-//! Dropping a ring asks the kernel to cancel what is in flight and waits for every completion before any memory is
-//! freed. Transfers to a disk cannot be cancelled, so the drop lasts as long as the disk takes; after
-//! [`DROP_PATIENCE`] the memory is given up for lost (leaked, never freed under the kernel).
+//! Dropping a ring cancels the operations in flight and waits for every completion before freeing memory. Disk
+//! transfers cannot be cancelled, so this takes as long as the disk does. After [`DROP_PATIENCE`] the memory is leaked
+//! rather than freed while the kernel may use it.
 //!
-//! Not here: what the operations are for, and in which order they must be begun.
+//! The caller decides which operations to start, and in which order.
 
 mod calls;
 mod driver;
@@ -57,17 +58,17 @@ use self::validate::why_invalid;
 use crate::backend::{self, Backend};
 use crate::descriptor::Descriptor;
 
-/// How many operations a ring holds at once, queued or in flight. More than a disk or a socket gains from, so callers have
-/// limits of their own below it; one that meets this one tries again after the next completion.
+/// The maximum number of operations in a ring, queued or in flight. No disk or socket benefits from that many, so
+/// callers have lower limits. A caller that reaches it retries after the next completion.
 pub const OPERATIONS_MAX: usize = 16_384;
 
 /// How long dropping a ring waits for the kernel.
 pub const DROP_PATIENCE: Duration = Duration::from_secs(60);
 
-/// User data of entries whose completion means nothing.
+/// User data of entries whose completion is ignored.
 const IGNORED: u64 = u64::MAX;
 
-/// User data of the poll on the helper's answers.
+/// User data of the poll that waits for the helper thread's results.
 const HELPER: u64 = u64::MAX - 1;
 
 /// A back end and the operations in it. Belongs to the thread that made it.
@@ -78,13 +79,13 @@ pub struct Ring {
     /// Flights that wait for room in the queue, in order.
     backlog: VecDeque<OpKey>,
     finished: Vec<Completion>,
-    /// Quiet entries since the last reaping. Each has its completion as soon as the kernel sees it.
+    /// The number of quiet sends queued since the last reap. Each completes as soon as it is submitted.
     quiet: u32,
-    /// Completions of the kernel being handled; kept to be used again.
+    /// A reused buffer for the completions being processed.
     reaped: Vec<(u64, i32)>,
     free: FreeList,
     helper: Option<Helper>,
-    /// Nothing new is begun.
+    /// The ring is being dropped, so no new entries are submitted.
     closing: bool,
     /// The kernel ties a ring to its thread.
     not_send: PhantomData<*const ()>,
@@ -101,7 +102,8 @@ impl std::fmt::Debug for Ring {
 }
 
 impl Ring {
-    /// A ring whose queue has `entries` places (a power of two is best; more operations than that wait in a backlog).
+    /// Creates a ring whose submission queue has `entries` slots, ideally a power of two. Further operations wait in a
+    /// backlog.
     ///
     /// # Errors
     /// io_uring is forced and unavailable, or the process has no descriptors or memory left.
@@ -132,8 +134,8 @@ impl Ring {
         }
     }
 
-    /// Makes operations on `descriptor` cheaper from now on. It stays open until [`unregister`](Self::unregister), also
-    /// when every other clone is gone. False if there is no room, which changes nothing else.
+    /// Registers `descriptor` to make operations on it cheaper. It stays open until [`unregister`](Self::unregister),
+    /// even if all other clones are dropped. Returns false if no slot is free; the descriptor still works.
     ///
     /// # Errors
     /// The kernel refused.
@@ -146,7 +148,7 @@ impl Ring {
     /// # Errors
     /// The kernel refused; `WouldBlock`: completions must be taken first.
     pub fn unregister(&mut self, descriptor: &Descriptor) -> io::Result<()> {
-        // Entries in the queue name the slot, so they have to be with the kernel before it is emptied.
+        // Queued entries refer to the slot, so submit them before clearing it.
         self.flush_queue().map_err(io::Error::other)?;
         if self.driver.has_queued() {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -172,10 +174,10 @@ impl Ring {
         self.flights.len() >= OPERATIONS_MAX
     }
 
-    /// Begins an operation at the next [`submit_and_wait`](Self::submit_and_wait).
+    /// Queues an operation to start at the next [`submit_and_wait`](Self::submit_and_wait).
     ///
     /// # Errors
-    /// The operation makes no sense or the ring is full; it comes back.
+    /// Returns the operation if it is invalid or the ring is full.
     pub fn push(&mut self, operation: Operation) -> Result<OpKey, Refused> {
         self.push_tagged(operation, 0)
     }
@@ -188,18 +190,19 @@ impl Ring {
         self.insert(operation, tag, false)
     }
 
-    /// A send whose completion does not end a wait, which saves a system call: it is taken with the next one that does. What the socket has
-    /// no room for is sent from then on, so while the ring [has quiet sends](Self::has_quiet_sends) something else has to end the wait.
+    /// Queues a send whose completion does not end a wait, which saves a system call; it is reaped with the next other
+    /// completion. Bytes that did not fit the socket are sent only then, so while the ring [has quiet
+    /// sends](Self::has_quiet_sends) the caller must ensure that something else ends the wait.
     ///
     /// # Errors
     /// As for `push`.
     pub fn send_quietly(&mut self, socket: Descriptor, pieces: Pieces, tag: u64) -> Result<OpKey, Refused> {
-        // One that has to wait for a place would be counted behind the caller's back.
+        // A send from the backlog would become quiet later, after the caller has checked `has_quiet_sends`.
         let is_quiet = self.backlog.is_empty() && self.driver.has_room();
         self.insert(Operation::SendMsg { socket, pieces }, tag, is_quiet)
     }
 
-    /// Whether the next wait overlooks completions.
+    /// Whether quiet sends are pending, whose completions will not end the next wait.
     #[must_use]
     pub fn has_quiet_sends(&self) -> bool {
         self.quiet > 0
@@ -213,7 +216,7 @@ impl Ring {
             self.mark_cancelled(key);
         }
         let generation = self.next_generation;
-        // The topmost generation would make user data that means something else.
+        // Skip `u32::MAX`, which could collide with the reserved user data values.
         self.next_generation = if generation == u32::MAX - 1 { 0 } else { generation + 1 };
         let index = self.flights.insert(Flight { is_quiet, ..Flight::new(operation, tag, generation) });
         let key = OpKey { index: u32::try_from(index).expect("the number of operations is limited"), generation };
@@ -221,12 +224,12 @@ impl Ring {
         Ok(key)
     }
 
-    /// Gives everything that was pushed to the kernel and waits until at least one operation has made progress or the
-    /// time is over: no time at all for zero, without limit for `None`. Returns at once if completions are waiting to be
-    /// taken, and for `None` also if there is nothing to wait for. May return early. Quiet sends do not count.
+    /// Submits all queued operations and waits until one makes progress or `timeout` passes (`None`: no limit). Returns
+    /// at once if completions are pending, or if there is no timeout and nothing to wait for. May return early. Quiet
+    /// sends do not end the wait.
     ///
     /// # Errors
-    /// The kernel refused; nothing has been lost, but the ring is of no more use.
+    /// The kernel refused. No operation is lost, but the ring is no longer usable.
     pub fn submit_and_wait(&mut self, timeout: Option<Duration>) -> Result<(), RingError> {
         self.drain_backlog()?;
         let has_completions = !self.finished.is_empty() || self.driver.completed() > self.quiet as usize;
@@ -241,7 +244,7 @@ impl Ring {
         }
     }
 
-    /// Appends what has completed.
+    /// Appends the completed operations to `into`.
     pub fn completions(&mut self, into: &mut Vec<Completion>) {
         self.reap();
         into.append(&mut self.finished);

@@ -1,4 +1,4 @@
-//! A receive that takes what is there and waits for nothing: it needs no place in the ring.
+//! A non-blocking receive that bypasses the ring.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -8,9 +8,9 @@ use super::judge::{distribute, is_passing};
 use super::operation::{Operation, RingError, Span};
 use super::validate::why_invalid;
 
-/// Does a receive at once: how many bytes it has brought, or the error that the socket had and has told now. `None`: nothing is
-/// there, or the end, which the next receive through the ring will tell, as it tells why an operation is refused. Its chunks
-/// have to be taken back either way.
+/// Performs a receive operation immediately, without blocking. Returns the byte count, or the socket's error, which the
+/// kernel reports only once. `None` if there is no data, the stream has ended, or the operation is invalid; the next
+/// receive through the ring reports the last two. The chunks stay in `operation` for the caller to take back.
 pub fn receive_now(operation: &mut Operation) -> Option<Result<usize, RingError>> {
     if why_invalid(operation).is_some() {
         return None;

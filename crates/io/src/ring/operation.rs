@@ -1,7 +1,7 @@
-//! What a ring can be asked for, and what it answers.
+//! The operations that a ring performs, and their results.
 //!
-//! An operation is a value that owns everything the kernel will look at: buffers, bytes, descriptors. It goes into the
-//! ring whole and comes back whole with its [`Completion`], whatever happened.
+//! An operation owns every buffer and descriptor that the kernel will use. It is always returned with its
+//! [`Completion`], even on failure.
 
 use std::fmt;
 use std::io;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::buffer::{AlignedBuffer, Chunk};
 use crate::descriptor::Descriptor;
 
-/// Names an operation in the ring, never used twice within one ring's life (the generation counts reuses).
+/// Identifies an operation in a ring. The generation distinguishes reuses of a table index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpKey {
     pub(super) index: u32,
@@ -27,7 +27,7 @@ pub struct OpKey {
 pub enum Pieces {
     /// One run of bytes.
     One(Bytes),
-    /// Several.
+    /// Several runs of bytes.
     Many(Vec<Bytes>),
 }
 
@@ -66,7 +66,7 @@ impl From<Vec<Bytes>> for Pieces {
     }
 }
 
-/// A stretch of a scattered receive: the next `len` bytes of the stream go to the tail of chunk number `chunk`.
+/// One segment of a scattered receive: the next `len` bytes of the stream are appended to chunk number `chunk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// Index into the operation's chunks.
@@ -75,10 +75,10 @@ pub struct Span {
     pub len: usize,
 }
 
-/// What to do to a range of a file's space.
+/// The mode of an `fallocate` call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FallocateMode {
-    /// Give the space back; the range reads as zeroes.
+    /// Deallocate the range; it reads as zeroes.
     PunchHole,
     /// Make the range read as zeroes and keep space for it.
     ZeroRange,
@@ -96,115 +96,115 @@ impl FallocateMode {
     }
 }
 
-/// Something to be done. See each variant for what its completion means.
+/// An I/O operation for a ring. Each variant describes what its completion means.
 #[derive(Debug)]
 pub enum Operation {
     /// Fills the whole buffer from `offset`, or fails with [`RingError::ShortTransfer`] at the end of the file.
     ReadAt {
-        /// From where.
+        /// The file to read.
         file: Descriptor,
         /// First byte.
         offset: u64,
-        /// Its length is how much.
+        /// The destination. Its length is the number of bytes to read.
         buffer: AlignedBuffer,
     },
     /// Writes all bytes from `offset`. A descriptor opened with O_DIRECT needs every piece aligned.
     WriteAt {
-        /// To where.
+        /// The file to write.
         file: Descriptor,
         /// First byte.
         offset: u64,
-        /// What.
+        /// The data to write.
         pieces: Pieces,
         /// Whether the write is followed by a data sync, and completes after it (FUA).
         durable: bool,
     },
     /// Makes all completed writes durable.
     Fsync {
-        /// Of what.
+        /// The file to sync.
         file: Descriptor,
-        /// Only the data and what is needed to read it, not times.
+        /// Use `fdatasync`, which skips metadata such as timestamps.
         data_only: bool,
     },
-    /// Begins to write what the page cache holds of a file to its disk, and waits for none of it. Makes nothing durable.
+    /// Starts writeback of a file's dirty pages without waiting for it. Makes nothing durable.
     WriteBack {
-        /// Of what.
+        /// The file to write back.
         file: Descriptor,
     },
     /// Begins to read a range into the page cache, as far as the kernel sees fit.
     ReadAhead {
-        /// Of what.
+        /// The file to read ahead.
         file: Descriptor,
         /// First byte.
         offset: u64,
         /// How many bytes.
         len: u32,
     },
-    /// Changes the space of a range, exactly as asked or an error.
+    /// Calls `fallocate` in exactly the given mode, without a fallback.
     Fallocate {
-        /// Of what: a regular file, or a block device for the modes that zero.
+        /// A regular file, or a block device for the modes that zero.
         file: Descriptor,
         /// First byte.
         offset: u64,
         /// How many bytes.
         len: u64,
-        /// What to do.
+        /// The `fallocate` mode.
         mode: FallocateMode,
     },
-    /// Makes the range read as zeroes by the best means the file has: punching (if allowed), zeroing, else writing. What of a
-    /// device's block the range covers in part is written.
+    /// Zeroes a range by the best method available: hole punching (if allowed), zero-range, or writing. Partly covered
+    /// device blocks are written.
     WriteZeroes {
-        /// Of what.
+        /// The file to zero.
         file: Descriptor,
         /// First byte.
         offset: u64,
         /// How many bytes.
         len: u64,
-        /// Whether the space may be given back.
+        /// Whether the range may be deallocated.
         may_unmap: bool,
     },
     /// Tells the store that the range is not needed. What it reads as afterwards is undefined on a block device,
     /// zeroes in a file.
     Discard {
-        /// Of what.
+        /// The file or device.
         file: Descriptor,
         /// First byte.
         offset: u64,
         /// How many bytes.
         len: u64,
     },
-    /// Finds where a regular file has no blocks: [`Outcome::Holes`].
+    /// Finds the holes in a regular file, and returns [`Outcome::Holes`].
     FindHoles {
-        /// Of what.
+        /// The file to examine.
         file: Descriptor,
-        /// Within which bytes.
+        /// The byte range to search.
         range: Range<u64>,
-        /// At most so many.
+        /// The maximum number of holes to return.
         holes_max: usize,
     },
     /// Receives at least one byte (0: the peer has closed) to the chunk's tail, whose `filled` advances.
     Recv {
         /// A stream socket in blocking mode (the ring waits, not the thread).
         socket: Descriptor,
-        /// Where to.
+        /// The chunk to append to.
         chunk: Chunk,
-        /// At most so many bytes.
+        /// The maximum number of bytes to receive.
         len: usize,
     },
     /// As `Recv`, scattered over several chunks; each one's `filled` advances by its share.
     RecvMsg {
         /// A stream socket.
         socket: Descriptor,
-        /// Where to.
+        /// The chunks to append to.
         chunks: Vec<Chunk>,
-        /// In which order.
+        /// The segments that the received bytes fill, in order.
         layout: Vec<Span>,
     },
     /// Sends all bytes. Never have two of these in flight on one socket: their bytes could interleave.
     SendMsg {
         /// A stream socket.
         socket: Descriptor,
-        /// What.
+        /// The data to send.
         pieces: Pieces,
     },
     /// Waits for one connection; push it again for the next.
@@ -216,40 +216,40 @@ pub enum Operation {
     Connect {
         /// A fresh stream socket.
         socket: Descriptor,
-        /// To whom.
+        /// The remote address.
         address: SocketAddr,
-        /// How long to try, if not as long as the kernel does.
+        /// The connect timeout; `None` for the kernel's default.
         timeout: Option<Duration>,
     },
     /// Waits once until one of the `poll(2)` events holds.
     PollAdd {
-        /// For what.
+        /// The descriptor to poll.
         descriptor: Descriptor,
         /// `POLLIN` and so on.
         events: u32,
     },
-    /// Waits.
+    /// Completes after a delay.
     Timeout {
-        /// How long.
+        /// The delay.
         after: Duration,
     },
-    /// Asks for an operation to end early. That operation completes as [`RingError::Cancelled`], or as if nothing had
-    /// been asked if it was too late; disk transfers usually are. Its own result says only whether the kernel found it
-    /// (ENOENT: it had ended, or was still queued here, which cancels it all the same).
+    /// Requests cancellation of another operation. That one completes with [`RingError::Cancelled`], or normally if it
+    /// is too late, as it usually is for disk transfers. This operation's result only says whether the kernel found it.
+    /// ENOENT means that it had finished, or was still in the backlog, where it is cancelled anyway.
     Cancel {
-        /// Which.
+        /// The operation to cancel.
         key: OpKey,
     },
-    /// Ends one or both directions of a socket; what waits on it completes.
+    /// Shuts down one or both directions of a socket, which completes the operations waiting on it.
     Shutdown {
-        /// Which socket.
+        /// The socket to shut down.
         socket: Descriptor,
-        /// Which direction.
+        /// The directions to shut down.
         how: Shutdown,
     },
     /// Closes a descriptor without the thread waiting for it. `None` once it has been handed to the kernel.
     Close {
-        /// Which.
+        /// The descriptor to close.
         descriptor: Option<OwnedFd>,
     },
 }
@@ -282,10 +282,10 @@ impl Operation {
     }
 }
 
-/// What an operation that succeeded has brought.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Nothing but its success.
+    /// The operation returns no value.
     Done,
     /// How many bytes were moved.
     Transferred(usize),
@@ -293,20 +293,20 @@ pub enum Outcome {
     Holes(Vec<Range<u64>>),
     /// A connection.
     Accepted(OwnedFd),
-    /// The events that hold.
+    /// The `poll(2)` events that occurred.
     Ready(u32),
-    /// The time is over.
+    /// The timeout has expired.
     Expired,
 }
 
-/// The end of an operation.
+/// A completed operation with its result.
 #[derive(Debug)]
 pub struct Completion {
-    /// Which one, as `push` said.
+    /// The key that `push` returned.
     pub key: OpKey,
     /// What the caller gave to `push_tagged`, or 0.
     pub tag: u64,
-    /// How it went.
+    /// The outcome or the error.
     pub result: Result<Outcome, RingError>,
     /// The operation with all its buffers.
     pub operation: Operation,
@@ -315,43 +315,43 @@ pub struct Completion {
 /// What can go wrong in a ring.
 #[derive(Debug, thiserror::Error)]
 pub enum RingError {
-    /// The kernel refused to make a ring.
+    /// The ring could not be created.
     #[error("io_uring cannot be set up: {0}")]
     Setup(#[source] io::Error),
-    /// The kernel refused to look at the ring.
+    /// Submitting to or waiting on the ring failed.
     #[error("io_uring_enter failed: {0}")]
     Enter(#[source] io::Error),
     /// An operation failed.
     #[error("{operation}: {source}")]
     System {
-        /// Which kind.
+        /// The name of the operation.
         operation: &'static str,
-        /// Why.
+        /// The OS error.
         source: io::Error,
     },
     /// The sync of a durable write failed: it may have lost earlier writes, too.
     #[error("sync of a durable write: {0}")]
     NotDurable(#[source] io::Error),
-    /// A file ended, or took less than it was given and then nothing.
+    /// A read reached the end of the file, or a write stopped making progress.
     #[error("{operation} ended after {done} of {wanted} bytes")]
     ShortTransfer {
-        /// Which kind.
+        /// The name of the operation.
         operation: &'static str,
         /// How many bytes were moved.
         done: u64,
-        /// How many should have been.
+        /// The number of bytes requested.
         wanted: u64,
     },
     /// It was cancelled. How much of it happened is unknown.
     #[error("{operation} was cancelled")]
     Cancelled {
-        /// Which kind.
+        /// The name of the operation.
         operation: &'static str,
     },
-    /// Its own time limit ended it.
+    /// The operation's own timeout expired.
     #[error("{operation} timed out")]
     TimedOut {
-        /// Which kind.
+        /// The name of the operation.
         operation: &'static str,
     },
     /// The ring holds as many operations as it may.
@@ -360,10 +360,10 @@ pub enum RingError {
         /// The limit.
         limit: usize,
     },
-    /// The operation makes no sense.
+    /// The operation has invalid arguments.
     #[error("{operation}: {why}")]
     Invalid {
-        /// Which kind.
+        /// The name of the operation.
         operation: &'static str,
         /// What is wrong with it.
         why: &'static str,
@@ -383,10 +383,10 @@ impl RingError {
     }
 }
 
-/// An operation that was not taken, with the reason.
+/// An operation that the ring rejected, with the reason.
 #[derive(Debug)]
 pub struct Refused {
-    /// Why.
+    /// The reason for the rejection.
     pub reason: RingError,
     /// The operation with all its buffers.
     pub operation: Box<Operation>,

@@ -13,7 +13,8 @@ use nix::sys::socket::{SockaddrLike, SockaddrStorage};
 /// How many vectors the kernel takes in one call (UIO_MAXIOV).
 pub(super) const VECTORS_MAX: usize = 1024;
 
-/// How many unused ones a ring keeps: more than a resource has sends and vectored writes in flight.
+/// The limit on unused `Pinned` values that a ring caches: more than a resource has sends and vectored writes in
+/// flight.
 const FREE_MAX: usize = 128;
 
 pub(super) struct Parts {
@@ -36,12 +37,12 @@ impl Pinned {
     }
 
     fn parts(&mut self) -> &mut Parts {
-        // SAFETY: this value owns the allocation and is borrowed exclusively. Callers set parts only while no operation
-        // that uses them is in flight: a flight prepares its entries when the kernel owes it nothing.
+        // SAFETY: this value owns the allocation and is borrowed exclusively. The kernel is not using it, because a
+        // flight prepares entries only after all its earlier ones have completed.
         unsafe { self.0.as_mut() }
     }
 
-    /// Sets the vectors; how many there are.
+    /// Replaces the I/O vectors, and returns their number.
     pub(super) fn set_vectors(&mut self, vectors: impl Iterator<Item = libc::iovec>) -> usize {
         let parts = self.parts();
         parts.vectors.clear();
@@ -80,7 +81,7 @@ impl Drop for Pinned {
     }
 }
 
-/// Unused ones.
+/// A cache of unused `Pinned` values.
 #[derive(Default)]
 pub(super) struct FreeList(Vec<Pinned>);
 

@@ -350,13 +350,13 @@ fn a_receive_without_the_ring_takes_what_is_there_and_waits_for_nothing() {
     assert_eq!(receive(&mut operation), None, "the end is for the ring to tell");
 }
 
-/// The kernel tells an error of a socket once; whoever hears it must pass it on.
+/// The kernel reports a socket error only once, so `receive_now` must return it.
 #[test]
 fn a_receive_without_the_ring_tells_that_the_connection_was_reset() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let socket = Descriptor::from(OwnedFd::from(listener.accept().unwrap().0));
-    // What is not read when a socket is closed turns its end into a reset.
+    // Closing a socket with unread data sends a reset.
     nix::unistd::write(&socket, b"not read").unwrap();
     let mut byte = [0];
     peer.peek(&mut byte).unwrap();
@@ -473,7 +473,7 @@ fn a_connect_to_nobody_fails_and_one_without_an_answer_times_out() {
         let options = tcp::StreamOptions::default();
         let listener = tcp::listener("127.0.0.1:0".parse().unwrap(), &options).unwrap();
         let address = tcp::local_address(&listener).unwrap();
-        // A queue of none takes one connection or two, and then answers nobody.
+        // With a backlog of 0, the listener takes one or two connections and ignores the rest.
         nix::sys::socket::listen(&listener, nix::sys::socket::Backlog::new(0).unwrap()).unwrap();
         let connect = |timeout| Operation::Connect {
             socket: tcp::connecting(address, None, &options).unwrap().into(),
@@ -640,7 +640,7 @@ fn the_ring_is_bounded() {
     });
 }
 
-/// A durable write whose two completions come as told; what follows.
+/// Feeds a durable write two `(is_linked, result)` completions, and returns the next step.
 fn judge_durable(completions: [(bool, i32); 2]) -> Step {
     let directory = tempfile::tempdir().unwrap();
     let file = store(&directory, false).descriptor().clone();
@@ -688,7 +688,7 @@ fn the_helper_thread_answers_through_the_ring() {
     });
 }
 
-/// What a test cannot do without. Root has it all on a machine that can run the tests; who is not root is told.
+/// Reports a missing test prerequisite. Fails as root, which should have them all; otherwise prints a note.
 fn without(what: &str) {
     assert!(!nix::unistd::geteuid().is_root(), "this test needs {what}");
     eprintln!("not tested: it needs {what}");
@@ -718,7 +718,7 @@ fn zeroes_go_on_by_the_next_means_where_one_is_refused() {
 fn a_quiet_send_ends_no_wait_hides_no_other_completion_and_leaves_whole() {
     on_each_backend(|subject| {
         use std::io::{Read, Write};
-        // It fits; a part of it does; the socket is full before it.
+        // The send fits the socket buffer, fits partly, or finds it full.
         for (bytes, is_full) in [(10, false), (4 << 20, false), (10, true)] {
             let (mut bench, (mut near, mut far)) = (Bench::new(subject), UnixStream::pair().unwrap());
             let mut expected = Vec::new();

@@ -1,5 +1,5 @@
-//! What is wrong with an operation, before it is taken. An operation that passes cannot make the ring or the kernel touch
-//! memory that is not its own; everything else is left to the kernel to refuse.
+//! Validates an operation before the ring accepts it. A valid operation cannot make the ring or the kernel touch memory
+//! that it does not own. Other errors are left to the kernel.
 
 use super::calls::CHUNKS_MAX;
 use super::operation::{Operation, Span};
