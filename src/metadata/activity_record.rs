@@ -1,9 +1,9 @@
-//! One record of the activity log, and what a ring of records says after a crash.
+//! The on-disk format of activity log records, and replay of the record ring after a crash.
 //!
-//! The log names the 4 MiB extents that may have writes in flight. It is a table of slots, each empty or holding one
-//! extent; a record says which slots change (up to 64 *updates*), and shows a window of up to 919 slots as they were
-//! *before* those changes (the *context*). The windows go round, so any ring that has lost its oldest records still
-//! tells the whole table.
+//! The log lists the 4 MiB extents that may have writes in flight. It is a table of slots, each empty or holding one
+//! extent. A record has up to 64 slot changes (*updates*), and a window of up to 919 slots as they were *before* those
+//! changes (the *context*). The window rotates, so a ring that has overwritten its oldest records still describes the
+//! whole table.
 //!
 //! ```text
 //! 000 magic    004 number       008 crc             00c type (2)   00e updates (2)
@@ -11,11 +11,11 @@
 //! 024 update slots (64 x 2)     0a4 update extents (64 x 4)        1a4 context (919 x 4)     to 1000
 //! ```
 //!
-//! All big-endian; all ones where nothing is. A torn record fails its checksum and counts as never written: its data
-//! writes had not begun. Records are ordered by number, modulo 2^32.
+//! All fields are big-endian; unused entries are all ones. A torn record fails its checksum and counts as never
+//! written, which is safe because its data writes had not begun. Records are ordered by number, modulo 2^32.
 //!
-//! Not here: which extents become hot and when to write a record (`activity_log`), and what a hot extent means for
-//! the bitmap ([`super::apply`]).
+//! `activity_log` decides which extents are hot and when to write a record. [`super::apply`] marks hot extents in the
+//! bitmap.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ use crate::model::units::ExtentIndex;
 
 /// Most slots one record can change.
 pub const UPDATES_MAX: usize = 64;
-/// Most slots one record can show.
+/// The maximum number of context slots in one record.
 pub const CONTEXT_MAX: usize = 919;
 /// Most slots there can be; larger slot numbers are ignored.
 pub const SLOTS_MAX: u16 = 65534;
@@ -46,7 +46,7 @@ const HEADER_BYTES: usize = 0x24;
 
 const _: () = assert!(HEADER_BYTES + UPDATES_MAX * (2 + 4) + CONTEXT_MAX * 4 == METADATA_BLOCK_BYTES);
 
-/// What a record is for.
+/// The type of an activity log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
     /// It changes slots.
@@ -58,9 +58,9 @@ pub enum RecordKind {
 /// One block of the activity log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActivityRecord {
-    /// Counts all records; also decides the place in the ring.
+    /// The sequence number, which also determines the position in the ring.
     pub number: u32,
-    /// What it is for. An initialised record has nothing else but its number.
+    /// The record type. An `Initialised` record uses no other field but its number.
     pub kind: RecordKind,
     /// Which slots change, and to what; at most 64.
     pub updates: Vec<(u16, Option<ExtentIndex>)>,
@@ -72,19 +72,19 @@ pub struct ActivityRecord {
     pub context: Vec<Option<ExtentIndex>>,
 }
 
-/// Why a block is no record: never written, torn, or damaged.
+/// Why a block is not a valid record: it was never written, is torn, or is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
     /// Not 4096 bytes.
     #[error("an activity record has 4096 bytes, found {found}")]
     Length {
-        /// How many there were.
+        /// The actual length in bytes.
         found: usize,
     },
-    /// Something else is here.
+    /// The block does not start with the record magic.
     #[error("activity record magic: expected 0x69cb65a2, found {found:#010x}")]
     Magic {
-        /// What is where the magic should be.
+        /// The value found instead of the magic.
         found: u32,
     },
     /// The block is torn or damaged.
@@ -98,7 +98,7 @@ pub enum RecordError {
 }
 
 impl ActivityRecord {
-    /// The 4096 bytes for the disk. Updates and context beyond what a record can hold are a mistake of the caller.
+    /// Encodes the record as a 4096-byte block. Panics if it has too many updates or context entries.
     #[must_use]
     pub fn encode(&self) -> [u8; METADATA_BLOCK_BYTES] {
         assert!(self.updates.len() <= UPDATES_MAX, "a record changes at most 64 slots");
@@ -131,7 +131,8 @@ impl ActivityRecord {
         out.put_bytes(0xFF, (CONTEXT_MAX - self.context.len()) * 4);
     }
 
-    /// Takes a block apart. Types that nobody knows are read as updates, as drbdmeta does: rather too hot than too cold.
+    /// Decodes a block. As in drbdmeta, an unknown type is read as an update, because too many hot extents are safer
+    /// than too few.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let block: &[u8; METADATA_BLOCK_BYTES] =
             bytes.try_into().map_err(|_| RecordError::Length { found: bytes.len() })?;
@@ -198,13 +199,14 @@ fn raw_crc(state: u32, bytes: &[u8]) -> u32 {
     !crc32c::crc32c_append(!state, bytes)
 }
 
-/// What an empty log has in every block.
+/// The contents of every block of an empty log.
 #[must_use]
 pub fn initialised_block() -> [u8; METADATA_BLOCK_BYTES] {
     ActivityRecord::initialised(0).encode()
 }
 
-/// How many slots a ring of that many blocks can serve: one block may be torn, the others must still show every slot.
+/// The maximum slot count for a ring of `ring_blocks` blocks. If one block is torn, the others must still cover every
+/// slot.
 #[must_use]
 pub fn slots_limit(ring_blocks: u32) -> u32 {
     const ALWAYS_ENOUGH: u32 = 72;
@@ -215,7 +217,7 @@ pub fn slots_limit(ring_blocks: u32) -> u32 {
     }
 }
 
-/// What the activity log says after a crash.
+/// The result of replaying the activity log after a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replay {
     /// No record was ever completed since the log was emptied: nothing was in flight.
@@ -224,14 +226,14 @@ pub enum Replay {
     Hot {
         /// The extents left in any slot.
         extents: BTreeSet<ExtentIndex>,
-        /// Blocks that are no records, a torn newest one for example.
+        /// The number of invalid blocks, such as a torn newest record.
         corrupt_blocks: usize,
-        /// What the next record may be numbered.
+        /// The number for the next record.
         next_number: u32,
     },
-    /// No record survived, but there may have been some: nothing is known.
+    /// No valid record is left, but there may have been some, so the hot extents are unknown.
     Unusable {
-        /// Blocks that are no records.
+        /// The number of invalid blocks.
         corrupt_blocks: usize,
     },
 }
@@ -274,7 +276,7 @@ fn sort_by_age(records: &mut [ActivityRecord]) {
     records.sort_by_key(|record| record.number.wrapping_sub(oldest));
 }
 
-/// Slots up to the last one that any record names.
+/// The number of slots up to the highest one that any record mentions.
 fn slots_named(records: &[ActivityRecord]) -> usize {
     let in_context = records.iter().map(|record| usize::from(record.context_start) + record.context.len());
     let in_updates = records.iter().flat_map(|record| &record.updates).map(|&(slot, _)| usize::from(slot) + 1);
@@ -296,10 +298,10 @@ fn hot_extents(records: &[ActivityRecord]) -> BTreeSet<ExtentIndex> {
     table.into_iter().flatten().collect()
 }
 
-/// Whether drbdmeta would take this for the log of a DRBD before 8.4, which it reads as "nothing in flight": v08, the
-/// magic of a detached disk, the default shape, and no record's magic in the first two blocks of the ring.
+/// Whether drbdmeta would take this for a pre-8.4 log, which it treats as empty: v08, the clean magic, the default
+/// striping, and no record magic in the first two blocks.
 ///
-/// A damaged log looks the same; so a v08 writer leaves the unclean magic on disk while it may be Primary.
+/// A damaged log looks the same, so a v08 writer leaves the unclean magic on disk while it may be Primary.
 #[must_use]
 pub fn looks_older_than_84(format: Format, unclean_magic: bool, striping: Striping, first_two: [&[u8]; 2]) -> bool {
     let has_magic = |block: &[u8]| block.starts_with(&MAGIC.to_be_bytes());

@@ -1,14 +1,13 @@
-//! From the activity log of a crash to bits in the bitmap: the decision of `drbdmeta apply-al` and of an attach.
+//! Applies the activity log to the bitmap after a crash, as `drbdmeta apply-al` and an attach do.
 //!
-//! The log counts only if writes may have been under way (PRIMARY_IND); else it is discarded. Every extent that the
-//! log leaves hot may differ on all peers, so all its bits are set in all slots of the bitmap, whether a peer owns the
-//! slot or not. Afterwards the caller writes, in this order and each durable before the next: the bitmap, all blocks
-//! of the log as initialised, the superblock, which [`apply_al`] has marked clean.
+//! The log is used only if writes may have been in flight (PRIMARY_IND); otherwise it is discarded. A hot extent may
+//! differ on all peers, so its bits are set in all bitmap slots, whether or not a peer owns them. The caller then
+//! writes, each durable before the next: the bitmap, the reinitialised log, and the superblock, which [`apply_al`] has
+//! marked clean.
 //!
-//! Bits may be set past the end of the device, in the room that the bitmap's pages have, exactly as the tool does;
-//! [`mask`] clears them.
+//! As with drbdmeta, bits past the end of the device may be set in the last bitmap pages; [`mask`] clears them.
 //!
-//! Not here: full-sync flags and AL_DISABLED, which are questions of an attach, and reading or writing.
+//! The attach code handles full-sync flags and AL_DISABLED, and the caller does the I/O.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,40 +19,40 @@ use super::layout::Layout;
 use super::superblock::{DeviceFlags, Superblock};
 use crate::model::units::{EXTENT_BYTES, ExtentIndex};
 
-/// What to do when writes may have been under way and the log does not tell where.
+/// The policy for an unusable activity log on a disk that may have had writes in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unusable {
-    /// Fail and leave everything as it is: offline, a person decides.
+    /// Fail and change nothing. For offline use, where the operator decides.
     Refuse,
-    /// Take everything as different: safe, and a full resync.
+    /// Set every bit, which is safe but causes a full resync.
     SetAll,
 }
 
-/// What became of the log.
+/// How the activity log was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// No record was ever completed; nothing was in flight.
     Empty,
-    /// No writes can have been under way; whatever the log says was discarded.
+    /// The disk was not in use by a Primary, so the log was discarded.
     Discarded,
     /// The hot extents have been marked.
     Marked,
     /// No usable log where there should be one: every bit has been set.
     AllSet,
-    /// v08 as written before DRBD 8.4, whose log nobody reads any more; taken as empty, as the tool does.
+    /// The log is in the obsolete v08 format from before DRBD 8.4. It is treated as empty, as drbdmeta does.
     OlderThan84,
 }
 
-/// What has been done.
+/// The result of applying the activity log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// What became of the log.
+    /// How the log was handled.
     pub verdict: Verdict,
     /// Extents that were marked.
     pub extents_marked: u64,
     /// Hot extents that lie past the end of the bitmap: a log that belongs to a larger device.
     pub extents_beyond: u64,
-    /// Bits that were clear before, in all slots together.
+    /// The number of newly set bits, summed over all slots.
     pub bits_set: u64,
     /// Blocks of the log that were torn or damaged, and were ignored.
     pub corrupt_blocks: usize,
@@ -61,7 +60,7 @@ pub struct Applied {
     pub log_is_dirty: bool,
 }
 
-/// Nothing has been changed.
+/// A failure to apply the activity log. Nothing has been changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ApplyError {
     /// See [`Unusable::Refuse`].
@@ -70,7 +69,7 @@ pub enum ApplyError {
          the blocks that were being written are unknown"
     )]
     NoUsableLog {
-        /// Blocks that are no records.
+        /// The number of invalid blocks in the log.
         corrupt_blocks: usize,
     },
 }
@@ -124,7 +123,7 @@ fn is_older_than_84(superblock: &Superblock, ring: &[&[u8]]) -> bool {
     looks_older_than_84(superblock.format, superblock.unclean_magic, superblock.striping, [first, second])
 }
 
-/// Bits that mean something: those of the agreed size, or of all that could be used if none was agreed.
+/// The number of meaningful bits: those of the agreed size, or of the usable size if none was agreed.
 fn agreed_bits(superblock: &Superblock, layout: &Layout) -> u64 {
     match superblock.effective_size_sectors {
         0 => layout.bits_for(layout.usable_sectors),

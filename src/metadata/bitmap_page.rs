@@ -48,7 +48,7 @@ pub fn pages_for_blocks(max_peers: u32, first: BlockIndex, end: BlockIndex) -> R
     (first_half / PAGE_HALVES as u64) as usize..end_half.div_ceil(PAGE_HALVES as u64) as usize
 }
 
-/// Writes page number `page` of the area made of `slots`; a slot that ends early counts as zero behind its end.
+/// Encodes page number `page` of the interleaved `slots`. A short slot is padded with zeroes.
 pub fn encode_page(slots: &[&[u64]], page: usize, out: &mut [u8; METADATA_BLOCK_BYTES]) {
     if let [words] = slots {
         return encode_single(words, page, out);
@@ -59,7 +59,7 @@ pub fn encode_page(slots: &[&[u64]], page: usize, out: &mut [u8; METADATA_BLOCK_
     }
 }
 
-/// Stores page number `page` of the area into `slots`; what lies behind the end of a slot is dropped.
+/// Decodes page number `page` into `slots`, dropping words past the end of a slot.
 pub fn decode_page(page: usize, bytes: &[u8], slots: &mut [Vec<u64>]) {
     if let [words] = slots {
         return decode_single(page, bytes, words);

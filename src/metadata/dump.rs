@@ -1,12 +1,13 @@
-//! The text form of metadata: what `drbdmeta dump-md` prints and `restore-md` reads, and the line of `get-gi`.
+//! The text form of metadata: the output of `drbdmeta dump-md`, the input of `restore-md`, and the line of `get-gi`.
 //!
-//! [`parse()`] takes text of any version of the tool; [`write()`] prints what tools from 9.22 on read. Tools before 9.33
-//! print the flags of v08 as zero; here they are always true. The place of the metadata is not part of the text:
-//! a [`Dump`] becomes a superblock only for a [`Layout`].
+//! [`parse()`] accepts dumps of any drbdmeta version; [`write()`] prints what versions from 9.22 on read. Versions
+//! before 9.33 print the v08 flags as zero; this module prints the real ones. A dump does not contain the metadata's
+//! position, so turning a [`Dump`] into a superblock needs a [`Layout`].
 //!
-//! Bitmaps are kept as runs of equal words, so that a dump never takes more memory than its text.
+//! Bitmaps are kept as runs of equal words, so that a dump never takes more memory than its text. The activity log is
+//! not part of a dump.
 //!
-//! Not here: asking people, and writing the result to a device. The activity log is not part of a dump.
+//! The caller prompts the operator and writes the result to a device.
 
 mod identifiers;
 mod parse;
@@ -22,7 +23,7 @@ use super::superblock::Superblock;
 /// A run of equal 64-bit words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WordRun {
-    /// How many.
+    /// The number of words in the run.
     pub count: u64,
     /// The word.
     pub word: u64,
@@ -31,7 +32,7 @@ pub struct WordRun {
 /// The words of one slot of the bitmap, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotWords {
-    /// As they stand in the text.
+    /// The runs of equal words, in the order of the text.
     pub runs: Vec<WordRun>,
 }
 
@@ -56,18 +57,18 @@ impl SlotWords {
     }
 }
 
-/// Parsed text.
+/// A parsed metadata dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dump {
-    /// All fields of the text; what depends on the place (area size, offsets) is zero.
+    /// The superblock fields from the text. Those that depend on the layout (area size, offsets) are zero.
     pub superblock: Superblock,
     /// The bitmap, one entry a slot.
     pub slots: Vec<SlotWords>,
 }
 
 impl Dump {
-    /// The superblock for a place. `layout` must have been computed for this dump's format, slots and striping. An
-    /// agreed size above what fits is cut, as the tool does.
+    /// Builds the superblock for `layout`, which must match this dump's format, slot count and striping. An agreed size
+    /// that does not fit is reduced, as in drbdmeta.
     #[must_use]
     pub fn superblock_for(&self, layout: &Layout) -> Superblock {
         let mut superblock = self.superblock.clone();
@@ -76,7 +77,7 @@ impl Dump {
         superblock
     }
 
-    /// The whole bitmap for a place: every slot in full length, zero where the text ends.
+    /// Expands every bitmap slot to its full length for `layout`, padded with zeroes.
     #[must_use]
     pub fn bitmap_for(&self, layout: &Layout) -> Vec<Vec<u64>> {
         let sectors = self.superblock.effective_size_sectors.min(layout.usable_sectors);

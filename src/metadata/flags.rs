@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// One row a flag: bit, constant. Gives the type, set operations and a `Debug` that prints names.
+/// Defines a flags type with named bits, set operations, and a `Debug` that prints the names.
 macro_rules! flags {
     ($(#[$doc:meta])* $type:ident { $($(#[$row:meta])* $name:ident $bit:literal,)+ }) => {
         $(#[$doc])*
@@ -81,7 +81,7 @@ flags! {
 }
 
 impl DeviceFlags {
-    /// Those that v08 and v09 have alike.
+    /// The flags that have the same meaning in v08 and v09.
     pub const OF_BOTH: Self = Self(
         Self::CONSISTENT.0
             | Self::PRIMARY_IND.0
@@ -106,7 +106,7 @@ flags! {
         FULL_SYNC 0x0000_0008,
         /// The peer once had a disk.
         DEVICE_SEEN 0x0000_0010,
-        /// This node id was heard of.
+        /// A node with this id is known to exist.
         NODE_EXISTS 0x0001_0000,
     }
 }

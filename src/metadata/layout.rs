@@ -38,7 +38,7 @@ pub const RING_BLOCKS_MIN: u32 = 8;
 const UNIT: u64 = METADATA_BLOCK_BYTES as u64;
 const UNIT_SECTORS: u64 = UNIT / SECTOR_BYTES;
 
-/// Which generation of DRBD wrote, and reads, the metadata.
+/// The DRBD metadata format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Format {
     /// DRBD 8.0 to 8.4: one peer.
@@ -56,15 +56,15 @@ impl fmt::Display for Format {
     }
 }
 
-/// A word that names no metadata format or no placement.
+/// An unknown name for a metadata format or placement.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("'{word}' is not a {what}; known: {known}")]
 pub struct UnknownWord {
     /// The word.
     pub word: String,
-    /// What it should have been.
+    /// The kind of name that was expected.
     pub what: &'static str,
-    /// What could have stood there.
+    /// The accepted names.
     pub known: &'static str,
 }
 
@@ -101,7 +101,7 @@ impl fmt::Display for Placement {
     }
 }
 
-/// Metadata of a placement, in a sentence.
+/// Displays a placement as a phrase for error messages.
 struct Described(Placement);
 
 impl fmt::Display for Described {
@@ -129,7 +129,7 @@ impl FromStr for Placement {
     }
 }
 
-/// The shape of the activity log: consecutive records are dealt out over `stripes` runs of `stripe_blocks` blocks.
+/// The striping of the activity log: consecutive records go round-robin to `stripes` runs of `stripe_blocks` blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Striping {
     /// How many stripes.
@@ -145,7 +145,7 @@ impl Default for Striping {
 }
 
 impl Striping {
-    /// Blocks in the whole ring. Saturates where nonsense was read from a disk.
+    /// The number of blocks in the ring. Saturates, because the fields may come from a corrupt disk.
     #[must_use]
     pub const fn ring_blocks(self) -> u32 {
         self.stripes.saturating_mul(self.stripe_blocks)
@@ -161,13 +161,13 @@ impl Striping {
     }
 }
 
-/// Why there is no room, or no such thing.
+/// Why a metadata layout cannot be computed: the device size does not fit, or a parameter is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LayoutError {
     /// Too small for any metadata, or for a slot with that index.
     #[error("a device of {bytes} bytes is too small for {}: at least {minimum} bytes are needed", Described(*.placement))]
     DeviceTooSmall {
-        /// What was asked for.
+        /// The requested placement.
         placement: Placement,
         /// Size of the device.
         bytes: u64,
@@ -195,9 +195,9 @@ pub enum LayoutError {
     Peers {
         /// Which format.
         format: Format,
-        /// What was asked for.
+        /// The requested number of peers.
         max_peers: u32,
-        /// What is possible.
+        /// The maximum number of peers for the format.
         maximum: u32,
     },
     /// The activity log is smaller than 32 KiB or larger than 32 MiB.
@@ -208,23 +208,24 @@ pub enum LayoutError {
         /// Blocks in each.
         stripe_blocks: u32,
     },
-    /// Slots of a shared device have the default activity log and 4 KiB a bit, always.
+    /// Indexed metadata was requested with a non-default activity log or bitmap granularity.
     #[error("indexed metadata supports only an activity log of 1 stripe of 8 blocks, and 4096 bytes per bit")]
     IndexedShape,
     /// Not a power of two from 4 KiB to 1 MiB (v08: not 4 KiB).
     #[error("{bytes_per_bit} bytes per bit: allowed are 4096 and, for v09, the powers of two up to 1048576")]
     BytesPerBit {
-        /// What was asked for.
+        /// The requested granularity.
         bytes_per_bit: u32,
     },
 }
 
-/// Where everything is. Offsets are bytes from the start of the device that holds the metadata.
+/// The positions and sizes of the metadata areas. Offsets are bytes from the start of the device that holds the
+/// metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// Which format.
     pub format: Format,
-    /// Which kind of place.
+    /// Internal, flexible external, or indexed.
     pub placement: Placement,
     /// Slots in the bitmap.
     pub max_peers: u32,
@@ -246,7 +247,7 @@ pub struct Layout {
     pub al_offset_sectors: i32,
     /// Bitmap relative to the superblock, in sectors.
     pub bm_offset_sectors: i32,
-    /// Sectors of data: internal, what lies before the bitmap; external, what the bitmap has room for.
+    /// The maximum data size in sectors: the space before the bitmap if internal, the bitmap's capacity if external.
     pub usable_sectors: u64,
 }
 
@@ -311,8 +312,8 @@ impl Layout {
         data_sectors.div_ceil(u64::from(self.bytes_per_bit) / SECTOR_BYTES)
     }
 
-    /// Bytes of the bitmap area that mean something when the agreed size is `data_sectors`: whole 4 KiB pages, never
-    /// more than there is room for. What lies behind is left alone by every tool, and may be old.
+    /// The bytes of the bitmap area in use for an agreed size of `data_sectors`: whole 4 KiB pages, capped at the
+    /// area's size. No tool touches the rest, which may be stale.
     #[must_use]
     pub fn bitmap_words_bytes_for(&self, data_sectors: u64) -> u64 {
         let pages = bitmap_page::page_count(self.bits_for(data_sectors), self.max_peers);
@@ -367,7 +368,7 @@ fn check_shape(
     Ok(())
 }
 
-/// What a layout is computed from, after it has been checked.
+/// The validated inputs of a layout computation.
 struct Parts {
     format: Format,
     placement: Placement,

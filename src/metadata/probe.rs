@@ -1,14 +1,14 @@
-//! Whether a device that is about to become a replica holds something already.
+//! Detects existing data on a device that is about to become a replica.
 //!
-//! Known file systems, volume managers and partition tables are told by the magic numbers their own documents publish;
-//! anything else that is not zero counts as data too: whoever asks must not overwrite it unasked.
+//! Known file systems, volume managers and partition tables are recognized by their documented magic numbers. Any other
+//! non-zero byte also counts as data, which the caller must not overwrite without confirmation.
 //!
-//! Most of them also say how much of the device they take ([`Extent`]): metadata that is put behind a file system's end
-//! leaves it whole, metadata that is put before it cuts the file system off.
+//! Most formats also state their size ([`Extent`]). Metadata placed after the end of a file system leaves it intact;
+//! metadata placed before the end truncates it.
 //!
 //! Invariant: only bytes that are all zero are [`Contents::Blank`].
 //!
-//! Not here: reading the device, and whether DRBD's own metadata, which is only named here, is usable.
+//! The caller reads the device. DRBD metadata is only recognized here, not validated.
 
 mod extent;
 
@@ -22,9 +22,9 @@ pub const HEAD_BYTES: usize = 68 << 10;
 /// What a device seems to hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// Zero wherever we looked.
+    /// All examined bytes are zero.
     Blank,
-    /// Something.
+    /// Existing data was found.
     Data(Finding),
     /// There was nothing to look at.
     Unknown,
@@ -33,9 +33,9 @@ pub enum Contents {
 /// What was found on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// For people.
+    /// A human-readable description of the contents.
     pub name: &'static str,
-    /// What it takes of the device.
+    /// How much of the device the contents occupy.
     pub extent: Extent,
 }
 
@@ -47,7 +47,7 @@ impl Finding {
 
 type ExtentOf = fn(&[u8]) -> Extent;
 
-/// One row a signature: offset, bytes, name, size. The first match wins; the more particular stand first.
+/// The known signatures: offset, magic, name, and size reader. The first match wins, so more specific ones come first.
 const SIGNATURES: &[(usize, &[u8], &str, ExtentOf)] = &[
     (0, b"LUKS\xBA\xBE", "a LUKS encrypted volume", extent::unknown),
     (0, b"XFSB", "an XFS file system", extent::xfs),
@@ -83,15 +83,15 @@ const SIGNATURES: &[(usize, &[u8], &str, ExtentOf)] = &[
     (0x1000, b"EFI PART", "a GPT partition table", extent::gpt_4k),
 ];
 
-/// The name of what has no signature that is known here.
+/// The name reported for data without a known signature.
 pub const UNRECOGNISED: &str = "unrecognised data";
 
 /// LVM's label is in one of the first four sectors.
 const LVM_LABELS: [usize; 4] = [0, 0x200, 0x400, 0x600];
 const EXT_SUPERBLOCK: usize = 0x400;
 
-/// Looks at `head`, the first [`HEAD_BYTES`] of a device (or all of it, if it is smaller), and at `others`: the places
-/// where metadata would go, and the last blocks. Each of those begins at a multiple of 4096 bytes.
+/// Classifies a device's contents. `head` is its first [`HEAD_BYTES`], or all of a smaller device. `others` are the
+/// future metadata areas and the last blocks, each starting at a multiple of 4096 bytes.
 #[must_use]
 pub fn probe(head: &[u8], others: &[&[u8]]) -> Contents {
     if let Some(finding) = signature(head).or_else(|| others.iter().find_map(|bytes| tail_signature(bytes))) {
@@ -106,7 +106,8 @@ pub fn probe(head: &[u8], others: &[&[u8]]) -> Contents {
     Contents::Data(Finding::of_unknown_extent(UNRECOGNISED))
 }
 
-/// Who has the whole device, from its [head](probe): DRBD's metadata, which shares it, does not.
+/// Identifies the format that claims the whole device, from its [head](probe). DRBD metadata does not count, because it
+/// can share a device.
 #[must_use]
 pub fn owner(head: &[u8]) -> Option<Finding> {
     signature(head).filter(|_| !UnverifiedSuperblock::is_metadata(head))
@@ -127,7 +128,7 @@ fn signature(head: &[u8]) -> Option<Finding> {
         })
 }
 
-/// What is found at the end of a device: GPT's copy in the last sector, and metadata like ours.
+/// Looks for signatures found at the end of a device: GPT's backup header, and DRBD metadata.
 fn tail_signature(bytes: &[u8]) -> Option<Finding> {
     let has_gpt = bytes.chunks(512).any(|sector| has(sector, 0, b"EFI PART"));
     let has_drbd = || bytes.chunks(METADATA_BLOCK_BYTES).any(UnverifiedSuperblock::is_metadata);

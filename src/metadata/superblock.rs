@@ -1,4 +1,4 @@
-//! The superblock: what a disk says about itself and its peers, v08 and v09.
+//! The metadata superblock, v08 and v09: a disk's state, generations and peer table.
 //!
 //! 4096 bytes, big-endian, reserved bytes zero. The first 0x70 bytes of v09:
 //!
@@ -12,16 +12,16 @@
 //!
 //! v08 keeps current, bitmap and two history generations at 08, the device uuid at 28, and the stripes at 58.
 //!
-//! There is one copy and no checksum. A torn write of the block leaves some of its 512-byte sectors old and some new:
-//! each field is whole, and all fields up to the entry of peer 11 are of one write, but the entries of peers above
-//! and the history may be older or newer than those. A torn write over something else leaves what was there. So a
-//! superblock read from disk is [unverified](UnverifiedSuperblock) until its fields have been compared with what the
-//! device demands, and with each other; no check can find an old but sound history.
+//! There is one copy and no checksum. A torn write leaves some 512-byte sectors old and some new. Each field stays
+//! intact, and all fields up to the entry of peer 11 come from one write, but later peer entries and the history may be
+//! older or newer. A torn first write leaves foreign data in some sectors. A superblock read from disk is therefore
+//! [unverified](UnverifiedSuperblock) until its fields have been checked against the device and each other. No check
+//! can detect a stale but valid history.
 //!
-//! Invariants: a [`Superblock`] that came from `judge` agrees with its [`Layout`]; re-encoding what was decoded gives
-//! the same bytes if the reserved ones were zero.
+//! Invariants: a [`Superblock`] returned by `judge` agrees with its [`Layout`]; re-encoding a decoded block gives the
+//! same bytes if the reserved ones were zero.
 //!
-//! Not here: when the flags and generations change, and the configured node id (see [`Superblock::check_node`]).
+//! Other modules decide when flags and generations change. [`Superblock::check_node`] checks the configured node id.
 
 mod unverified;
 
@@ -46,13 +46,13 @@ const MAGIC_V08_UNCLEAN: u32 = 0x8374_026C;
 const MAGIC_V09: u32 = 0x8374_026D;
 /// DRBD 0.7 and older: `0x8374026A` is v07.
 const MAGICS_OLDER: RangeInclusive<u32> = 0x8374_0267..=0x8374_026A;
-/// Where DRBD will put the formats that it does not have yet.
+/// The magics reserved for future DRBD formats.
 const MAGICS_NEWER: RangeInclusive<u32> = 0x8374_026E..=0x8374_02FF;
 /// Where both formats have their magic.
 const MAGIC_AT: usize = 0x3C;
-/// The bytes of the magic in a superblock; without them it is none.
+/// The byte range of the magic. Erasing it invalidates the superblock.
 pub const MAGIC: std::ops::Range<usize> = MAGIC_AT..MAGIC_AT + 4;
-/// What a fresh superblock says about the activity log's slots.
+/// The `al-extents` value of a fresh superblock.
 const AL_EXTENTS_FRESH: u32 = 257;
 /// Entries in the peer table.
 pub const PEER_ENTRIES: usize = 32;
@@ -107,19 +107,19 @@ pub struct Superblock {
     pub unclean_magic: bool,
 }
 
-/// Why a block is no superblock, or one that must not be used on this device.
+/// Why a block is not a superblock, or must not be used on this device.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SuperblockError {
     /// Fewer than 4096 bytes.
     #[error("a superblock has 4096 bytes, found {found}")]
     Length {
-        /// How many there were.
+        /// The actual length in bytes.
         found: usize,
     },
     /// Nothing that looks like metadata.
     #[error("no metadata found (magic {magic:#010x})")]
     NoMetadata {
-        /// What is where the magic should be.
+        /// The value found instead of the magic.
         magic: u32,
     },
     /// Metadata, of a DRBD newer than this program.
@@ -134,22 +134,23 @@ pub enum SuperblockError {
         /// Its magic.
         magic: u32,
     },
-    /// Metadata that every tool reads, and nobody but a kernel works with.
+    /// The bitmap is coarser than 4 KiB per bit. Offline tools can read such metadata, but only kernel DRBD can attach
+    /// it.
     #[error("the bitmap has {bytes_per_bit} bytes per bit; only 4096 bytes per bit are supported")]
     CoarseBitmap {
         /// How many bytes of data one bit covers.
         bytes_per_bit: u32,
     },
-    /// A field is not what this device demands.
+    /// A field differs from the value that this device's layout requires.
     #[error("{format} {field}: expected {expected}, found {found}")]
     Field {
         /// Format of the superblock.
         format: Format,
         /// Name of the field.
         field: &'static str,
-        /// What it has to be.
+        /// The required value.
         expected: i64,
-        /// What it is.
+        /// The value on disk.
         found: i64,
     },
     /// A field is outside its limits.
@@ -159,33 +160,33 @@ pub enum SuperblockError {
         format: Format,
         /// Name of the field.
         field: &'static str,
-        /// The least it may be.
+        /// The minimum value.
         min: i64,
-        /// The most it may be.
+        /// The maximum value.
         max: i64,
-        /// What it is.
+        /// The value on disk.
         found: i64,
     },
     /// A field of the peer table is outside its limits.
     #[error("v09 bitmap_index of peer {peer}: expected {min} to {max}, found {found}")]
     BitmapIndex {
-        /// Whose entry.
+        /// The peer's node id.
         peer: usize,
-        /// The least it may be.
+        /// The minimum value.
         min: i32,
-        /// The most it may be.
+        /// The maximum value.
         max: i32,
-        /// What it is.
+        /// The value on disk.
         found: i32,
     },
-    /// Clearing bits for one peer would clear those of another.
+    /// Two peers own the same bitmap slot, so clearing bits for one would clear the other's.
     #[error("v09 peers {first} and {second} both claim bitmap slot {slot}")]
     SharedSlot {
-        /// One owner.
+        /// The node id of the first owner.
         first: usize,
-        /// The other.
+        /// The node id of the second owner.
         second: usize,
-        /// What they share.
+        /// The shared bitmap slot.
         slot: u32,
     },
     /// The device cannot have such metadata at all.
@@ -204,7 +205,7 @@ pub enum SuperblockError {
     NoFreeSlot {
         /// Configured peers without a slot.
         needed: usize,
-        /// Slots nobody owns.
+        /// The number of unowned slots.
         free: usize,
         /// Slots in all.
         max_peers: u32,
@@ -212,8 +213,8 @@ pub enum SuperblockError {
 }
 
 impl SuperblockError {
-    /// Whether there is no metadata at all: nothing that new metadata would destroy. What is torn, of another version or of
-    /// another device is there.
+    /// Whether the error means that there is no metadata, so creating new metadata destroys none. False for torn
+    /// metadata, other versions, and another device's metadata.
     #[must_use]
     pub const fn is_absence(&self) -> bool {
         matches!(self, Self::Length { .. } | Self::NoMetadata { .. })
@@ -231,7 +232,7 @@ impl Superblock {
         superblock
     }
 
-    /// A superblock that says nothing yet, not even where it is.
+    /// Creates a blank superblock without layout fields.
     #[must_use]
     pub(super) fn unplaced(format: Format) -> Self {
         let mut peers = [PeerEntry::default(); PEER_ENTRIES];
@@ -258,7 +259,7 @@ impl Superblock {
         }
     }
 
-    /// Takes over all that the place decides.
+    /// Copies the layout-dependent fields (offsets, sizes, slot count, striping) from `layout`.
     pub fn move_to(&mut self, layout: &Layout) {
         self.md_size_sectors = layout.md_size_sectors;
         self.al_offset_sectors = layout.al_offset_sectors;
@@ -268,9 +269,9 @@ impl Superblock {
         self.striping = layout.striping;
     }
 
-    /// Becomes the other version, as `drbdmeta create-md` converts: current generation, history, flags, size and the bits of
-    /// the one slot stay. v08's peer becomes node 0, without a bitmap generation, since v09 cannot know which node it is;
-    /// the way back takes the peer that has the slot.
+    /// Converts between v08 and v09, as `drbdmeta create-md` does. Keeps the current generation, history, flags, size
+    /// and the bits of the single slot. v08's peer becomes node 0 without a bitmap generation, since its node id is
+    /// unknown. Converting to v08 uses the peer that owns the slot.
     ///
     /// `layout` must be that of the new version on the same device, with one slot.
     pub fn convert(&mut self, layout: &Layout) {
@@ -305,7 +306,7 @@ impl Superblock {
         self.unclean_magic = !clean && self.format == Format::V08;
     }
 
-    /// Whether the bitmap is one that is worked with here: a bit for each block.
+    /// Checks that the bitmap has the only supported granularity, 4 KiB per bit.
     pub fn check_granularity(&self) -> Result<(), SuperblockError> {
         match self.bytes_per_bit {
             bytes_per_bit if u64::from(bytes_per_bit) == BLOCK_BYTES => Ok(()),
@@ -319,7 +320,8 @@ impl Superblock {
         (0..self.max_peers).find(|slot| self.peers.iter().all(|entry| entry.bitmap_index != Some(*slot)))
     }
 
-    /// Whether the disk may belong to node `configured`, and has room for `peers`, the configured peers.
+    /// Checks that the disk does not belong to a node other than `configured`, and has a bitmap slot for each of
+    /// `peers`.
     pub fn check_node(&self, configured: NodeId, peers: &[NodeId]) -> Result<(), SuperblockError> {
         if let Some(found) = self.node_id.filter(|&found| found != configured) {
             return Err(SuperblockError::NodeId { configured, found });

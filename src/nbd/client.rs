@@ -1,15 +1,15 @@
-//! A small client: opens an export with `GO`, asks for structured replies, lives without them.
+//! A small NBD client state machine. It opens an export with `GO`, and uses structured replies if the server has them.
 //!
-//! [`Client::connect_bytes`] gives the machine and all it has to say first: every server with fixed newstyle accepts
-//! flags and options sent ahead. Then bytes are pushed as they arrive and [`Client::handle`] turns them into events.
-//! Requests are encoded one by one; the caller chooses cookies that are not in use and sends what was encoded.
+//! [`Client::connect_bytes`] returns the client and its whole negotiation, since every fixed newstyle server accepts
+//! pipelined flags and options. The caller then pushes received bytes, and [`Client::handle`] turns them into events.
+//! For each request, the caller chooses an unused cookie and sends the encoded bytes.
 //!
 //! ```text
 //!   Greeting ──► (StructuredReply) ──► (Context) ──► Go ──► Reply ──► (SimpleData | ChunkData) ──► Reply …
 //! ```
 //!
-//! Not here: TLS, more than one metadata context, the old way to open (`EXPORT_NAME`). The server is trusted no more than a client
-//! is by the server: what it sends is bounded by what was asked of it.
+//! It does not support TLS, more than one metadata context, or `EXPORT_NAME`. The server is not trusted: the size of
+//! its replies is bounded by the requests.
 
 use std::collections::BTreeMap;
 
@@ -29,10 +29,10 @@ const REPLY_BYTES_MAX: u32 = 2 * STRING_BYTES_MAX as u32;
 const STATUS_BYTES_MAX: u32 = 4 + (8 << 20);
 /// Bytes of the offset that opens a chunk of data.
 const OFFSET_BYTES: u32 = 8;
-/// Bytes of the shorter of the two reply headers, and of the magic that tells them apart.
+/// The length of the magic that distinguishes simple from structured replies.
 const MAGIC_BYTES: usize = 4;
 
-/// What the server made known.
+/// An event decoded from the server's bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientEvent {
     /// The export is open; requests may be sent.
@@ -44,39 +44,40 @@ pub enum ClientEvent {
     },
     /// A request was answered.
     Reply {
-        /// The request.
+        /// The cookie of the request.
         cookie: u64,
-        /// Read data, or [`extents`] (empty for other commands), or an error number and words, if the server gave any.
+        /// The read data, block status for [`extents`], or empty for other commands. On failure, the error number and
+        /// the server's message, if any.
         result: Result<Bytes, (u32, String)>,
     },
 }
 
-/// Why the connection is of no more use.
+/// A fatal error of a client connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// The framing is lost.
     #[error("the server sent {0}")]
     Malformed(#[from] DecodeError),
-    /// It cannot do what we need.
+    /// The server lacks fixed newstyle negotiation.
     #[error("the server does not support fixed newstyle negotiation")]
     NotFixedNewstyle,
-    /// It answers something else.
+    /// The server replied to a different option.
     #[error("the server replied to option {actual} instead of {expected}")]
     WrongOption {
-        /// What was asked.
+        /// The option that was sent.
         expected: OptionKind,
-        /// What was answered.
+        /// The option named in the reply.
         actual: OptionKind,
     },
     /// The export cannot be opened.
     #[error("the server refused the export with {reply}: {message}")]
     Refused {
-        /// The answer.
+        /// The error reply type.
         reply: OptionReplyKind,
-        /// And its words.
+        /// The server's message.
         message: String,
     },
-    /// It cannot tell what it was to be asked.
+    /// The server does not offer the requested metadata context.
     #[error("the server does not have the metadata context")]
     NoContext,
     /// It granted the export without saying how large it is.
@@ -85,16 +86,16 @@ pub enum ClientError {
     /// A reply or chunk longer than can be right, or shorter than its kind.
     #[error("the server sent a reply of {0} bytes")]
     BadLength(u32),
-    /// No request of that name is in flight.
+    /// No request with that cookie is in flight.
     #[error("the server replied to cookie {0:#x}, which is not in flight")]
     UnknownCookie(u64),
-    /// Data for a place that was not read, or for nothing read at all.
+    /// The server sent data outside the requested range, twice, or for a request that is not a read.
     #[error("the server replied to cookie {0:#x} with data that was not requested")]
     UnwantedData(u64),
     /// A read ended with parts missing.
     #[error("the server replied to cookie {0:#x} with less data than requested")]
     MissingData(u64),
-    /// A chunk we cannot make sense of.
+    /// The server sent a chunk of an unknown or unexpected type.
     #[error("the server sent a chunk {0}")]
     UnknownChunk(ChunkKind),
 }
@@ -110,7 +111,7 @@ struct Pending {
     /// Sum of their lengths; overlapping pieces cannot make a read hold more than its length.
     received: u64,
     error: Option<(u32, String)>,
-    /// Of a query for block status: the extents, once they have come.
+    /// For a block status request, the encoded extents once received.
     extents: Option<Bytes>,
 }
 
@@ -125,12 +126,12 @@ enum Expect {
     Chunk(ChunkHeader),
 }
 
-/// What a client asks for before it opens an export.
+/// The reply format that a client negotiates before it opens an export.
 #[derive(Clone, Copy, Debug)]
 pub enum Replies<'a> {
-    /// Nothing: the kernel's driver, for one, reads no others.
+    /// Simple replies only, as the kernel's NBD driver requires.
     Simple,
-    /// Structured replies, and the block status of that context.
+    /// Structured replies, optionally with the named metadata context for block status.
     Structured(Option<&'a str>),
 }
 
@@ -145,16 +146,16 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the named export (the empty name: the default one) and the bytes to send at once.
+    /// Creates a client for an export (empty name: the default one), and returns it with the bytes to send at once.
     ///
     /// # Panics
-    /// When the name is longer than the protocol allows; check what a person typed.
+    /// If the name is longer than the protocol allows. Validate user input first.
     #[must_use]
     pub fn connect_bytes(export: &str) -> (Self, Bytes) {
         Self::asking_for(export, Replies::Structured(None))
     }
 
-    /// The same with other wishes.
+    /// Like `connect_bytes`, with a chosen reply format.
     #[must_use]
     pub fn asking_for(export: &str, replies: Replies<'_>) -> (Self, Bytes) {
         assert!(export.len() <= STRING_BYTES_MAX, "a name has {STRING_BYTES_MAX} bytes at most");
@@ -196,17 +197,17 @@ impl Client {
         self.input.push(chunk);
     }
 
-    /// Parses all that is there.
+    /// Parses all buffered bytes into `events`.
     ///
     /// # Errors
-    /// When the connection is of no more use; events found before stand in `events`.
+    /// The connection is no longer usable. Events parsed before the error remain in `events`.
     pub fn handle(&mut self, events: &mut Vec<ClientEvent>) -> Result<(), ClientError> {
         while self.step(events)? {}
         Ok(())
     }
 
-    /// If `handle` waits for data of at least so many bytes: what has come of it, and its whole length. The caller receives the rest
-    /// behind that and pushes all as one chunk, which need not be put together then.
+    /// If `handle` is waiting for a payload of at least `bytes_min` bytes, takes the part received so far and returns
+    /// it with the full length. The caller appends the rest and pushes it all as one chunk, which avoids reassembly.
     pub fn take_unfinished(&mut self, bytes_min: usize) -> Option<(Bytes, usize)> {
         let whole = match self.expect {
             Expect::SimpleData { bytes, .. } | Expect::Chunk(ChunkHeader { bytes, .. }) => bytes as usize,
@@ -260,7 +261,7 @@ impl Client {
         self.request(CommandNumber::WRITE_ZEROES, flags, cookie, offset, bytes, out);
     }
 
-    /// Encodes the wish to end; the server finishes what is in flight and closes.
+    /// Encodes a disconnect request. The server finishes the requests in flight and closes.
     pub fn disconnect(&mut self, out: &mut BytesMut) {
         let (flags, command) = (CommandFlags::NONE, CommandNumber::DISC);
         RequestHeader { flags, command, cookie: 0, offset: 0, bytes: 0 }.encode(out);
@@ -316,7 +317,7 @@ impl Client {
         Ok(true)
     }
 
-    /// Granted or not, either will do: replies tell themselves apart.
+    /// Consumes the reply to `STRUCTURED_REPLY`. A refusal is fine, because each later reply's magic shows its format.
     fn on_structured_reply(&mut self) -> Result<bool, ClientError> {
         let Some(_) = self.take_option_reply(OptionKind::STRUCTURED_REPLY)? else { return Ok(false) };
         self.expect =
@@ -461,7 +462,7 @@ impl Pending {
         }
     }
 
-    /// The pieces must cover the read exactly once.
+    /// Assembles the result of the request. The pieces of a read must cover it exactly once.
     fn finish(self, cookie: u64) -> Result<Result<Bytes, (u32, String)>, ClientError> {
         if let Some(error) = self.error {
             return Ok(Err(error));
@@ -484,14 +485,14 @@ impl Pending {
     }
 }
 
-/// What the reply to a query for block status says.
+/// Decodes the extents in a block status reply.
 pub fn extents(mut reply: Bytes) -> impl Iterator<Item = Extent> {
     std::iter::from_fn(move || {
         Some(Extent { bytes: reply.try_get_u32().ok()?.into(), flags: reply.try_get_u32().ok()? })
     })
 }
 
-/// Error number and message; an offset may follow and does not matter here.
+/// Parses the error number and message of an error chunk, ignoring a trailing offset.
 fn parse_error(mut data: Bytes) -> Option<(u32, String)> {
     let errno = data.try_get_u32().ok()?;
     let length = usize::from(data.try_get_u16().ok()?);

@@ -1,4 +1,4 @@
-//! The bytes of a reply, in whichever form was agreed on.
+//! Encodes replies in the negotiated format: simple, structured or extended.
 
 use bytes::{BufMut, BytesMut};
 
@@ -6,7 +6,7 @@ use super::status::Status;
 use super::terms::Headers;
 use super::wire::{ChunkFlags, ChunkHeader, ChunkKind, NbdErrno, RequestHeader, SimpleReply, clip};
 
-/// What a reply says of its request.
+/// The request's fields that a reply repeats, and the negotiated reply format.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Envelope {
     headers: Headers,
@@ -26,7 +26,7 @@ impl Envelope {
         }
     }
 
-    /// What goes before so many bytes that were read.
+    /// Encodes the header that precedes `bytes` bytes of read data.
     pub(super) fn put_data_header(self, bytes: usize, out: &mut BytesMut) {
         if self.headers == Headers::Simple {
             return self.put_simple(0, out);
@@ -46,7 +46,7 @@ impl Envelope {
         out.put_slice(&body);
     }
 
-    /// A chunk for each context.
+    /// Encodes a block status reply, with one chunk per context.
     pub(super) fn put_statuses(self, statuses: &[Status], out: &mut BytesMut) {
         for (index, Status { context, extents }) in statuses.iter().enumerate() {
             let mut body = context.id().to_be_bytes().to_vec();

@@ -1,12 +1,12 @@
-//! What can be opened: an export's facts, and where they are looked up.
+//! The description of an NBD export, and the interface for looking exports up.
 //!
-//! An [`Export`] is a snapshot taken when the client asks. What changes later (a demotion, a lost quorum) reaches the
-//! client as errors of its commands, not through here.
+//! An [`Export`] is a snapshot from the time of the client's request. Later changes (a demotion, a lost quorum) reach
+//! the client as command errors.
 
 use super::status::Context;
 use super::wire::TransmissionFlags;
 
-/// What a client had better use, in bytes: one bit of the bitmap.
+/// The preferred block size announced to clients: the bytes covered by one bitmap bit.
 pub const BLOCK_BYTES_PREFERRED: u32 = 4096;
 
 /// One volume as a client sees it.
@@ -14,31 +14,31 @@ pub const BLOCK_BYTES_PREFERRED: u32 = 4096;
 pub struct Export {
     /// What clients call it; valid UTF-8 without NUL, at most 4096 bytes.
     pub name: String,
-    /// A line for people.
+    /// A human-readable description.
     pub description: String,
-    /// Size.
+    /// The size in bytes.
     pub bytes: u64,
     /// Writes are refused.
     pub read_only: bool,
     /// Offsets and lengths are multiples of this: 1, or a sector.
     pub block_bytes_min: u32,
-    /// The disk below turns.
+    /// The backing disk is rotational.
     pub rotational: bool,
-    /// `TRIM` is passed on.
+    /// `TRIM` is supported.
     pub may_trim: bool,
-    /// `WRITE_ZEROES` is passed on. Whoever sets this also keeps the promise of its `fast` form: to answer `ENOTSUP`
-    /// at once when zeroes would have to be written as data.
+    /// `WRITE_ZEROES` is supported. This also advertises fast zero, so the owner must reply `ENOTSUP` at once to a
+    /// `fast` request that would need zeroes written as data.
     pub may_write_zeroes: bool,
     /// A flush on one connection covers the completed writes of all connections of this export.
     pub multi_conn: bool,
-    /// What `BLOCK_STATUS` can tell of it.
+    /// The metadata contexts available for `BLOCK_STATUS`.
     pub contexts: Vec<Context>,
-    /// Why the export cannot be opened now, in words for the client; it is listed and described all the same.
+    /// The message for the client if the export cannot be opened now. The export is still listed and described.
     pub refusal: Option<String>,
 }
 
 impl Export {
-    /// The flags the client is told on opening, except those that depend on the session.
+    /// The transmission flags sent on opening, except those that depend on the session.
     #[must_use]
     pub fn transmission_flags(&self) -> u16 {
         use TransmissionFlags as F;

@@ -1,8 +1,8 @@
-//! The NBD protocol as pure machines: bytes in, commands and bytes out.
+//! The NBD protocol as state machines without I/O: bytes in, commands and bytes out.
 //!
-//! A [`Session`] is one client's connection seen from the server. Bytes are pushed as they arrive, [`Session::handle`]
-//! turns them into [`Output`]s, and [`Session::reply`] encodes the answer to a command once the replica has one. The
-//! name of a thing here is the protocol's own (`doc/proto.md` of the NBD project): option, command, cookie, chunk.
+//! A [`Session`] is the server side of one connection. The caller pushes received bytes, [`Session::handle`] turns them
+//! into [`Output`]s, and [`Session::reply`] encodes the reply once the replica has completed a command. Terms such as
+//! option, command, cookie and chunk are from the NBD project's `doc/proto.md`.
 //!
 //! ```text
 //!   chunks ─► rope ─► negotiation ─► Opened ─► transmission ─► validate ─► Command ─► (the replica)
@@ -10,12 +10,11 @@
 //!                         └──── Send, Close ◄──────┘   └────────── reply(slot, Reply) ◄────┘
 //! ```
 //!
-//! Invariants: no bytes make this folder panic; what is kept per session is bounded by [`Limits`]; a command that
-//! reaches the caller is inside the export, whole blocks of it and allowed by the export's flags; every such command holds
-//! one slot until it is replied to, so equal cookies are never confused.
+//! Invariants: no input causes a panic; [`Limits`] bounds the memory per session; a command that reaches the caller is
+//! within the export, block-aligned and allowed by the export's flags; each such command holds a slot until its reply,
+//! so duplicate cookies are never confused.
 //!
-//! Not here: sockets, time (a client that is slow to negotiate is the caller's to drop), TLS itself (a session only
-//! says when it begins).
+//! The caller handles sockets, timeouts (such as for slow negotiation) and TLS; a session only signals when TLS starts.
 
 pub mod client;
 mod envelope;

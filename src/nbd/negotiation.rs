@@ -1,4 +1,4 @@
-//! Option haggling: from the greeting to an open export, or to the end.
+//! The server's option negotiation, from the greeting until an export is open or the session closes.
 //!
 //! ```text
 //!   ClientFlags ──► Header ──► Data ──► (answer) ──► Header …
@@ -6,10 +6,10 @@
 //!                     └──► Skip (data too long to keep) ──► (TOO_BIG) ──► Header …
 //! ```
 //!
-//! A client that breaks the framing is closed on; one that asks for something we do not have is told so and may go on.
-//! Options are limited in length and in number, so that a client that never opens anything costs little.
+//! A framing error closes the session. An unsupported request gets an error reply, and the client may continue. Options
+//! are limited in length and number, so a client that never opens an export costs little.
 //!
-//! Invariant: nothing that was said or agreed on before `STARTTLS` counts behind it.
+//! Invariant: `STARTTLS` discards all earlier negotiated options.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -25,7 +25,7 @@ use super::wire::{
 
 const CLIENT_FLAGS_BYTES: usize = 4;
 
-/// Why a string a client sent is not a name.
+/// Why a string from the client is not a valid name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// More than [`STRING_BYTES_MAX`] bytes.
@@ -39,7 +39,7 @@ pub enum NameError {
     NotUtf8,
 }
 
-/// Why the data of an option make no sense.
+/// Why an option's data is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum OptionError {
     #[error("the lengths inside the option do not match its total length")]
@@ -48,7 +48,7 @@ enum OptionError {
     Name(#[from] NameError),
 }
 
-/// What one step of the machine came to.
+/// The result of one step of the state machine.
 #[derive(Debug)]
 pub(super) enum Step {
     /// Something was consumed; try again.
@@ -57,9 +57,9 @@ pub(super) enum Step {
     Starved,
     /// The client opened this export; requests follow.
     Opened {
-        /// What was opened.
+        /// The export that was opened.
         export: Export,
-        /// How.
+        /// The negotiated session parameters.
         terms: Terms,
     },
     /// Nothing more will be read.
@@ -81,13 +81,13 @@ pub(super) struct Negotiation {
     client: ClientFlags,
     tls: Tls,
     headers: Headers,
-    /// The last `SET_META_CONTEXT`: for which export, and what it has chosen.
+    /// The export name and the contexts selected by the last `SET_META_CONTEXT`.
     chosen: Option<(String, Vec<Context>)>,
     options: u32,
 }
 
 impl Negotiation {
-    /// Waits for the answer to the greeting.
+    /// Creates a negotiation that waits for the client's flags.
     pub(super) fn new(tls: Tls) -> Self {
         Self {
             expect: Expect::ClientFlags,
@@ -160,7 +160,7 @@ impl Negotiation {
         let OptionHeader { kind, bytes } = header;
         self.options += 1;
         if kind == OptionKind::SET_META_CONTEXT {
-            // Also one that fails takes back what was chosen before.
+            // Even a failed `SET_META_CONTEXT` clears the earlier selection.
             self.chosen = None;
         }
         if self.options > limits.options_max {
@@ -280,7 +280,8 @@ impl Negotiation {
         Step::Progress
     }
 
-    /// Size and block sizes are told whether asked or not: a client that does not know them may ask for half sectors.
+    /// Encodes the `INFO` replies. Size and block sizes are always sent, because a client that lacks them may request
+    /// partial sectors.
     fn put_infos(
         &self,
         limits: &Limits,
@@ -294,7 +295,7 @@ impl Negotiation {
         };
         let mut terms = self.terms(export);
         if kind == OptionKind::INFO {
-            // Who only looks has chosen nothing yet, and learns what it could have.
+            // A client that only sends `INFO` has selected no contexts yet, so report the flags that it could get.
             terms.contexts.clone_from(&export.contexts);
         }
         let flags = terms.flags(export);
@@ -320,7 +321,8 @@ impl Negotiation {
         acknowledge(kind, BytesMut::new(), out)
     }
 
-    /// A context is chosen by its whole name. It is listed also by its namespace, and for who names none.
+    /// Handles `LIST_META_CONTEXT` and `SET_META_CONTEXT`. Selecting needs the full name; listing also accepts a
+    /// namespace or no query.
     fn on_contexts(
         &mut self,
         kind: OptionKind,
@@ -360,7 +362,7 @@ impl Negotiation {
         acknowledge(kind, answer, out)
     }
 
-    /// Contexts count for the export for which they were chosen.
+    /// The negotiated parameters for `export`. Selected contexts apply only to the export that they were selected for.
     fn terms(&self, export: &Export) -> Terms {
         let chosen = self.chosen.as_ref().filter(|(name, _)| *name == export.name);
         Terms {
@@ -370,7 +372,7 @@ impl Negotiation {
         }
     }
 
-    /// `Opened` comes before the bytes that tell the client, so that the owner knows first.
+    /// Opens the export. `Opened` precedes the reply bytes, so that the caller learns of it before the client does.
     fn open(&self, name: &str, export: Export, answer: BytesMut, out: &mut Vec<Output>) -> Step {
         out.push(Output::Opened(export.clone()));
         out.push(Output::Send(answer.freeze()));
@@ -402,7 +404,7 @@ fn on_list(data: &[u8], catalogue: &dyn Catalogue, out: &mut Vec<Output>) -> Ste
     acknowledge(kind, answer, out)
 }
 
-/// Sends an answer, with the word that ends it.
+/// Appends the final `ACK` to `answer` and sends it.
 fn acknowledge(kind: OptionKind, mut answer: BytesMut, out: &mut Vec<Output>) -> Step {
     put_reply(kind, OptionReplyKind::ACK, &[], &mut answer);
     out.push(Output::Send(answer.freeze()));
@@ -444,7 +446,7 @@ fn parse_name(bytes: &[u8]) -> Result<&str, NameError> {
     std::str::from_utf8(bytes).map_err(|_| NameError::NotUtf8)
 }
 
-/// The name, and which facts are asked for; the data must be exactly as long as the lengths inside say.
+/// Parses `INFO` or `GO` data into the export name and the requested info types. The inner lengths must match exactly.
 fn parse_info_request(data: &mut Bytes) -> Result<(String, Vec<InfoKind>), OptionError> {
     let name = take_name(data)?;
     let count = data.try_get_u16().map_err(|_| OptionError::Lengths)? as usize;
@@ -463,7 +465,7 @@ fn parse_context_request(data: &mut Bytes) -> Result<(String, Vec<String>), Opti
     if data.is_empty() { Ok((name, queries)) } else { Err(OptionError::Lengths) }
 }
 
-/// A name behind its length.
+/// Takes a length-prefixed name from `data`.
 fn take_name(data: &mut Bytes) -> Result<String, OptionError> {
     let bytes = data.try_get_u32().map_err(|_| OptionError::Lengths)? as usize;
     if bytes > data.len() {

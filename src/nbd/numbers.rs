@@ -1,7 +1,7 @@
-//! The numbers of the NBD protocol and their names.
+//! The constants of the NBD protocol and their names.
 //!
-//! Numbers are newtypes over what stands on the wire, so that an unknown value is still a value and can be printed; one
-//! table per kind gives the constants, their meaning and `Display`. Two shapes: `numbers!` counts, `bits!` are flags.
+//! Each is a newtype over the wire value, so unknown values can be held and printed. One table per type generates the
+//! constants, their docs and `Display`: `numbers!` for enumerations, `bits!` for flags.
 
 use std::fmt;
 use std::ops::BitOr;
@@ -109,7 +109,7 @@ bits! {
 }
 
 bits! {
-    /// What an export can do, told to the client when it opens the export.
+    /// The capabilities of an export, sent to the client when it opens the export.
     TransmissionFlags(u16) {
         HAS_FLAGS = 0, "Always set.";
         READ_ONLY = 1, "Writes are refused.";
@@ -184,7 +184,7 @@ numbers! {
 }
 
 impl OptionReplyKind {
-    /// Whether this reply says no.
+    /// Whether this is an error reply.
     #[must_use]
     pub const fn is_error(self) -> bool {
         self.0 & 0x8000_0000 != 0

@@ -1,16 +1,16 @@
-//! Received bytes that were not consumed yet, in the chunks they came in.
+//! A queue of received, unconsumed bytes, kept in the chunks in which they arrived.
 //!
-//! What lies inside one chunk is handed out as a slice of it; only what spans chunks is copied, once. Crumbs are the exception:
-//! a client may send byte by byte, and what keeps a chunk takes more memory than a byte does.
+//! Data within one chunk is returned as a slice; data that spans chunks is copied once. Tiny chunks ("crumbs") are also
+//! merged, because a client may send byte by byte, and a chunk's bookkeeping is larger than a byte.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// A shorter chunk is a crumb. A payload never is: it has a sector at least.
+/// Chunks shorter than this are crumbs, which may be merged. A payload has at least a sector, so it never is one.
 const CRUMB_BYTES: usize = 512;
 
-/// Chunks from which on crumbs are joined: more than wait where a client keeps many requests in flight.
+/// The queue length from which crumbs are merged. It exceeds what a client with many requests in flight causes.
 const CHUNKS_MANY: usize = 256;
 
 /// A queue of bytes. No chunk in it is empty.

@@ -1,17 +1,18 @@
-//! One client's connection: push bytes, handle, perform the outputs, reply.
+//! The server side of one NBD connection.
 //!
-//! The caller reads from the client, [`Session::push`]es what came and calls [`Session::handle`], which parses all that
-//! is there. It asks [`Session::wants`] how to lay out the next receive, and stops reading while
-//! [`Session::wants_pause`]; after replying it calls `handle` again, because bytes may have waited. A caller also stops
-//! reading while the client does not take what was sent: bad requests are answered at once, without a slot.
+//! The caller passes received bytes to [`Session::push`] and calls [`Session::handle`], which parses all that is
+//! buffered. [`Session::wants`] tells it how to lay out the next receive. It must stop reading while
+//! [`Session::wants_pause`] is true, and call `handle` again after replying, because bytes may be waiting. It must also
+//! stop reading while the client is not reading replies, because invalid requests get an immediate reply without using
+//! a slot.
 //!
-//! Where many sessions share memory the caller says with [`Session::allow`] how much of it is this one's for now.
+//! If sessions share a memory budget, the caller sets this session's current share with [`Session::allow`].
 //!
-//! Memory per session, with the default [`Limits`]: a payload being received (64 MiB, for a moment twice when it came
-//! in pieces), payloads of commands in flight (128 MiB, and one payload more), 1024 slots of 40 bytes, one option
-//! (16 KiB), and whatever chunks the caller pushes beyond what was asked for. A payload keeps the whole chunk it lies in.
+//! Memory per session with the default [`Limits`]: a payload being received (64 MiB, briefly doubled if it arrived in
+//! pieces), payloads in flight (128 MiB plus one payload), 1024 slots of 40 bytes, one option (16 KiB), and any extra
+//! chunks that the caller pushes. A payload keeps its whole chunk alive.
 //!
-//! Not here: the two phases themselves (`negotiation`, `transmission`).
+//! The two protocol phases are in `negotiation` and `transmission`.
 
 use bytes::{Bytes, BytesMut};
 
@@ -23,23 +24,23 @@ use super::transmission::{Allowed, Transmission};
 pub use super::transmission::{Command, CommandKind, Reply};
 use super::wire::{ClientFlags, DecodeError, Greeting, HandshakeFlags, OptionKind};
 
-/// How much one client may ask of us.
+/// The resource limits for one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Longest read or write, in bytes: 64 MiB as with nbdkit, twice what the protocol lets every client rely on.
     pub payload_bytes_max: u32,
-    /// Longest payload that is read and thrown away to keep a client that sent too much: twice the above. Beyond, the
-    /// session is closed.
+    /// The longest oversized payload that is read and discarded to keep the session open: 128 MiB. A longer one closes
+    /// it.
     pub discard_bytes_max: u32,
-    /// Commands not replied to: 1024, several times what fio, qemu and nbdcopy keep in flight.
+    /// The maximum number of commands awaiting a reply: 1024, several times what fio, qemu and nbdcopy use.
     pub commands_in_flight_max: usize,
-    /// Bytes read or written by commands not replied to, above which no further command is taken: 128 MiB.
+    /// The payload bytes of commands awaiting a reply, above which no further command is accepted: 128 MiB.
     pub payload_bytes_in_flight_max: u64,
-    /// Longest option that is looked at: 16 KiB, room for the longest name and every known fact many times.
+    /// The longest option that is parsed: 16 KiB, ample for the longest name and every known info type.
     pub option_bytes_max: u32,
     /// Longest option that is skipped and refused: 1 MiB. Beyond, the session is closed.
     pub option_skip_bytes_max: u32,
-    /// Options in one session: 256. Honest clients need fewer than ten.
+    /// The maximum number of options per session: 256. Normal clients need fewer than ten.
     pub options_max: u32,
 }
 
@@ -57,20 +58,20 @@ impl Default for Limits {
     }
 }
 
-/// Where a session stands with TLS.
+/// The TLS policy or state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tls {
     /// `STARTTLS` is refused.
     Off,
     /// The client chooses.
     Optional,
-    /// Nothing is told or opened before `STARTTLS`.
+    /// No export is listed, described or opened before `STARTTLS`.
     Required,
-    /// What is pushed has come through it.
+    /// TLS is active: all pushed bytes have come through it.
     Started,
 }
 
-/// What the caller must do, in this order.
+/// An action that the caller must perform, in the order emitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send these bytes to the client.
@@ -81,8 +82,8 @@ pub enum Output {
     Opened(Export),
     /// Carry this out, then [`Session::reply`].
     Command(Command),
-    /// Read no more. Send what is to be sent, replies to commands in flight included when the reason
-    /// [`CloseReason::is_orderly`], then close.
+    /// Stop reading, send the pending bytes, then close. If the reason [`CloseReason::is_orderly`], first send the
+    /// replies to commands in flight.
     Close(CloseReason),
 }
 
@@ -101,7 +102,7 @@ pub enum CloseReason {
     /// The framing is lost.
     #[error("the client sent {0}")]
     Malformed(#[from] DecodeError),
-    /// More bytes than we are ready to skip.
+    /// An option is too long to skip.
     #[error("the client sent option {kind} of {bytes} bytes")]
     OptionTooLong {
         /// The option.
@@ -109,25 +110,25 @@ pub enum CloseReason {
         /// Its claimed length.
         bytes: u32,
     },
-    /// It never opens anything.
+    /// The client exceeded the option limit without opening an export.
     #[error("the client sent more than {limit} options")]
     TooManyOptions {
         /// How many are allowed.
         limit: u32,
     },
-    /// It would not understand the reply.
+    /// A client without fixed newstyle sent an option whose reply it would not understand.
     #[error("the client sent option {0} without negotiating fixed newstyle")]
     NotFixedNewstyle(OptionKind),
-    /// Bytes behind `STARTTLS`, which anybody on the way could have put there.
+    /// Plain text followed `STARTTLS`. An attacker on the path could have injected it.
     #[error("the client sent plain text after STARTTLS")]
     PlainTextBehindStartTls,
     /// `EXPORT_NAME` in plain text.
     #[error("the client requested an export without TLS, which is required")]
     TlsRequired,
-    /// `EXPORT_NAME` of something that is no name.
+    /// `EXPORT_NAME` with an invalid name.
     #[error("the client requested an export with an invalid name: {0}")]
     BadName(#[from] NameError),
-    /// `EXPORT_NAME` of an export there is not.
+    /// `EXPORT_NAME` of an export that does not exist.
     #[error("the client requested export \"{0}\", which does not exist")]
     UnknownExport(String),
     /// `EXPORT_NAME` of an export that cannot be opened now.
@@ -135,10 +136,10 @@ pub enum CloseReason {
     Refused {
         /// The export.
         name: String,
-        /// Why.
+        /// The reason for the refusal.
         refusal: String,
     },
-    /// A payload longer than we are ready to throw away.
+    /// A payload is too long to discard.
     #[error("the client sent a payload of {bytes} bytes")]
     PayloadTooLong {
         /// Its claimed length.
@@ -153,22 +154,22 @@ impl CloseReason {
         matches!(self, Self::Disconnected | Self::Aborted)
     }
 
-    /// Whether the client asked for an export in the old way, which knows no refusal but the end of the connection: only
-    /// we can tell its user why.
+    /// Whether an `EXPORT_NAME` request was refused. That option has no error reply, so only the server can report the
+    /// reason to the user.
     #[must_use]
     pub const fn is_silent_refusal(&self) -> bool {
         matches!(self, Self::TlsRequired | Self::BadName(_) | Self::UnknownExport(_) | Self::Refused { .. })
     }
 }
 
-/// What the session could use next.
+/// The input that the session expects next, for sizing the next receive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wants {
-    /// Bytes that lack until something can be decided. While a payload comes or after the end: 0.
+    /// The bytes still needed to complete the next header or option. 0 during a payload and after closing.
     pub header_bytes_missing: usize,
     /// Length of the write payload being received, or 0.
     pub payload_bytes_total: usize,
-    /// How much of it is here. [`Session::drain_payload`] moves that part to a buffer of the caller's.
+    /// The payload bytes already buffered. [`Session::drain_payload`] moves them to the caller's buffer.
     pub payload_bytes_here: usize,
 }
 
@@ -189,20 +190,20 @@ enum Phase {
 }
 
 impl Session {
-    /// A session that has not said anything yet; [`Session::greeting`] comes first.
+    /// Creates a session without TLS. Call [`Session::greeting`] first.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self::with_tls(limits, Tls::Off)
     }
 
-    /// The same for a caller that can speak TLS.
+    /// Creates a session with the given TLS policy.
     #[must_use]
     pub fn with_tls(limits: Limits, tls: Tls) -> Self {
         let allowed = Allowed { below: u64::MAX, at_most: 0 };
         Self { limits, allowed, input: Rope::default(), phase: Phase::Negotiating(Negotiation::new(tls)) }
     }
 
-    /// The server speaks first.
+    /// Emits the server's greeting, which starts the protocol.
     pub fn greeting(&mut self, out: &mut Vec<Output>) {
         let mut bytes = BytesMut::with_capacity(Greeting::BYTES);
         Greeting { flags: HandshakeFlags::FIXED_NEWSTYLE | HandshakeFlags::NO_ZEROES }.encode(&mut bytes);
@@ -216,7 +217,7 @@ impl Session {
         }
     }
 
-    /// Parses all that is there, up to the limit of commands in flight.
+    /// Parses all buffered bytes into `out`, up to the limit of commands in flight.
     pub fn handle(&mut self, catalogue: &dyn Catalogue, out: &mut Vec<Output>) {
         loop {
             let step = match &mut self.phase {
@@ -250,12 +251,13 @@ impl Session {
         }
     }
 
-    /// From now on a read or a write waits, unless the payload in flight is `below` so many bytes without it, or `at_most` so many with it.
+    /// Sets the memory allowance. A read or write is admitted only if the payload in flight is less than `below` bytes
+    /// without it, or no more than `at_most` with it.
     pub fn allow(&mut self, below: u64, at_most: u64) {
         self.allowed = Allowed { below, at_most };
     }
 
-    /// Whether one waits for that.
+    /// Whether a read or write is waiting for a larger allowance from `allow`.
     #[must_use]
     pub fn waits_for_memory(&self) -> bool {
         matches!(&self.phase, Phase::Transmitting(transmission) if transmission.waits_for_memory(self.allowed))
@@ -337,7 +339,7 @@ impl Session {
         }
     }
 
-    /// What the client has called itself, once an export is open.
+    /// The name that the client gave in the export name's suffix, once an export is open.
     #[must_use]
     pub fn client(&self) -> Option<&str> {
         if let Phase::Transmitting(transmission) = &self.phase { transmission.client() } else { None }
@@ -353,7 +355,7 @@ impl Session {
         }
     }
 
-    /// Asserts every law; for tests and simulations.
+    /// Asserts all invariants; for tests and simulations.
     pub fn check(&self) {
         if let Phase::Transmitting(transmission) = &self.phase {
             transmission.check(&self.limits);
@@ -361,7 +363,8 @@ impl Session {
         assert!(!self.is_closed() || self.input.len() == 0, "nothing is kept that will not be read");
     }
 
-    /// An open export stays known: replies to commands in flight are still encoded.
+    /// Closes the session for input. An open export is kept, so that replies to commands in flight can still be
+    /// encoded.
     fn close(&mut self, reason: CloseReason, out: &mut Vec<Output>) {
         self.input.clear();
         match &mut self.phase {

@@ -1,14 +1,14 @@
-//! Block status: the metadata contexts that a client may ask about, and the extents that answer.
+//! Block status: the metadata contexts that a client may query, and the extents in the reply.
 //!
-//! Each context has one thing to say of a byte: that it is in a hole, that the peer lacks it. So an answer is made from the ranges
-//! of which that holds. It may end before the question does; the client then asks again from there.
+//! Each context reports one property of a byte, such as being in a hole or out of sync, so a reply is built from the
+//! ranges that have it. A reply may cover less than the query; the client then queries the rest.
 
 use std::ops::Range;
 
-/// Extents of one context in one reply: 16 KiB on the wire, and as many seeks in a file as take a millisecond.
+/// The maximum extents per context in one reply: 16 KiB on the wire, and about a millisecond of seeks in a file.
 pub const EXTENTS_MAX: usize = 1024;
 
-/// What can be asked about the bytes of an export.
+/// An NBD metadata context: a property that `BLOCK_STATUS` can report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
     /// `base:allocation`: flags 3 (a hole that reads as zeroes), or 0, which promises nothing.
@@ -19,16 +19,16 @@ pub enum Context {
     Bitmap {
         /// The checkpoint; NAME is its 16 hexadecimal digits.
         name: u64,
-        /// Which of the export's it is.
+        /// The index among the export's checkpoints.
         place: u8,
     },
 }
 
 impl Context {
-    /// Those that every volume has.
+    /// The contexts that every volume has.
     pub const ALL: [Self; 2] = [Self::Allocation, Self::Dirty];
 
-    /// What clients call it.
+    /// The context's name in the protocol.
     #[must_use]
     pub fn name(self) -> String {
         match self {
@@ -38,7 +38,7 @@ impl Context {
         }
     }
 
-    /// Its number in a session that has chosen it.
+    /// The context id in a session that has selected it.
     #[must_use]
     pub const fn id(self) -> u32 {
         match self {
@@ -61,33 +61,33 @@ impl Context {
 pub struct Query {
     /// The bytes asked about: inside the export, not empty.
     pub range: Range<u64>,
-    /// What is asked about them, not empty.
+    /// The contexts to report; not empty.
     pub contexts: Vec<Context>,
-    /// Extents of each in the reply: 1 with `REQ_ONE`, else [`EXTENTS_MAX`].
+    /// The maximum extents per context in the reply: 1 with `REQ_ONE`, else [`EXTENTS_MAX`].
     pub extents_max: usize,
 }
 
-/// Bytes of which a context says the same.
+/// A run of bytes with the same status flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// How many; not 0.
+    /// The length in bytes; never 0.
     pub bytes: u64,
-    /// What it says.
+    /// The context's status flags.
     pub flags: u32,
 }
 
 /// One context's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Which.
+    /// The context that the extents describe.
     pub context: Context,
-    /// One after the other from the query's first byte: at least one, none beyond its end.
+    /// Consecutive extents from the query's first byte: at least one, and none beyond its end.
     pub extents: Vec<Extent>,
 }
 
 impl Query {
-    /// The answer of a context whose flags hold in `marked` and nowhere else. Those ranges ascend and may reach beyond the query's;
-    /// the first `extents_max` that meet it are enough.
+    /// Builds the reply for a context whose flags are set exactly in `marked`. The ranges must ascend and may extend
+    /// beyond the query; the first `extents_max` that overlap it suffice.
     #[must_use]
     pub fn answer(&self, context: Context, marked: impl Iterator<Item = Range<u64>>) -> Status {
         let Range { start: mut at, end } = self.range;
@@ -100,7 +100,7 @@ impl Query {
         Status { context, extents: extents.filter(|extent| extent.bytes > 0).take(self.extents_max).collect() }
     }
 
-    /// Bytes that its extents may take on the wire.
+    /// The maximum size of the reply's extents on the wire.
     pub(super) fn reply_bytes_max(&self) -> u64 {
         (self.contexts.len() * self.extents_max * 2 * size_of::<u64>()) as u64
     }

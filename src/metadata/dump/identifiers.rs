@@ -13,7 +13,7 @@ const IDENTIFIERS: usize = 4;
 /// Columns of the four identifiers with their colons.
 const FLAGS_COLUMN: usize = IDENTIFIERS * 17;
 
-/// One flag of the line: where it is kept, and what it says.
+/// One flag of the `get-gi` line: where it is stored, and its description.
 struct Column {
     place: Place,
     sentence: &'static str,
@@ -79,13 +79,13 @@ pub enum GenerationLineError {
     /// An identifier is not up to 16 hexadecimal digits.
     #[error("'{found}' is not a generation identifier (up to 16 hexadecimal digits)")]
     Identifier {
-        /// What stands there.
+        /// The invalid field.
         found: String,
     },
     /// A flag is neither 0 nor 1.
     #[error("'{found}' is not 0 or 1")]
     Flag {
-        /// What stands there.
+        /// The invalid field.
         found: String,
     },
     /// More fields than the format has.
@@ -114,7 +114,7 @@ pub fn get_gi(superblock: &Superblock, peer_index: usize) -> String {
     line
 }
 
-/// Where the generation of the bitmap of a peer is kept.
+/// The index of the peer's bitmap generation: always 0 in v08.
 fn entry(superblock: &Superblock, peer_index: usize) -> usize {
     match superblock.format {
         Format::V08 => 0,

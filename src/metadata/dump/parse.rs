@@ -1,4 +1,5 @@
-//! Reading a dump: a stream of words, numbers and punctuation, white space free, `#` to the end of the line a comment.
+//! Parses a metadata dump: words, numbers and punctuation, with any white space, and comments from `#` to the end of
+//! the line.
 
 use std::ops::RangeInclusive;
 
@@ -12,32 +13,32 @@ use crate::model::generation_id::GenerationId;
 use crate::model::ids::NodeId;
 use crate::model::units::SECTOR_BYTES;
 
-/// The longest string the tool reads.
+/// The longest string that drbdmeta reads.
 const STRING_MAX: usize = 20;
-/// With one of these a dump of unclean metadata is made unreadable, by us or by the tool.
+/// The markers with which shimai and drbdmeta make a dump of unclean metadata unparsable.
 const UNCLEAN_WORDS: [&str; 2] = [UNCLEAN_WORD, "This_is_an_unclean"];
-/// Digits of a decimal number, without the sign.
+/// The maximum number of digits in a decimal number.
 const DIGITS_MAX: usize = 19;
 
-/// Where and why a text is no dump.
+/// A parse error in a dump, with its line.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("line {line}: {problem}")]
 pub struct DumpError {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     /// What is wrong there.
     pub problem: DumpProblem,
 }
 
-/// What is wrong with a text.
+/// The kind of parse error in a dump.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DumpProblem {
-    /// Something else has to stand here.
+    /// An unexpected token was found.
     #[error("expected {expected}, found '{found}'")]
     Unexpected {
-        /// What should stand here.
+        /// A description of the expected token.
         expected: &'static str,
-        /// What does.
+        /// The token that was found.
         found: String,
     },
     /// The text ends too early.
@@ -51,20 +52,21 @@ pub enum DumpProblem {
     Limit {
         /// Name of the field.
         field: &'static str,
-        /// The least it may be.
+        /// The minimum value.
         min: i64,
-        /// The most it may be.
+        /// The maximum value.
         max: i64,
-        /// What it is.
+        /// The value that was found.
         found: String,
     },
-    /// A peer stands in the text twice.
+    /// A peer appears twice.
     #[error("peer {node} appears twice")]
     PeerTwice {
-        /// Which one.
+        /// The peer's node id.
         node: usize,
     },
-    /// The text was made before the activity log was applied; the tool marks such dumps so that nobody restores them.
+    /// The dump was made before the activity log was applied. drbdmeta marks such dumps so that they cannot be
+    /// restored.
     #[error("this is a dump of unclean metadata, whose bitmap is not complete")]
     Unclean,
 }
@@ -198,7 +200,7 @@ fn parse_words(input: &mut Tokens) -> Result<SlotWords, DumpError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token<'a> {
     Word(&'a str),
-    /// Between quotes.
+    /// A quoted string, without the quotes.
     Text(&'a str),
     /// Decimal, perhaps with a sign.
     Number(&'a str),

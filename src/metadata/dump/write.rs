@@ -10,7 +10,7 @@ const ROW: usize = 4;
 /// A comment with the position stands before every so many words.
 const MARK_WORDS: usize = 32;
 const WORD_BITS: u64 = 64;
-/// No reader knows this word, so nobody restores a bitmap that lacks what the activity log would add.
+/// A word that no parser accepts. It prevents restoring a bitmap to which the activity log has not been applied.
 pub(super) const UNCLEAN_WORD: &str = "unclean-apply-the-activity-log-first";
 
 /// Prints the superblock and the meaningful part of the bitmap. `slots` has one run of words for each bitmap slot; what
@@ -36,7 +36,7 @@ pub fn write(superblock: &Superblock, layout: &Layout, slots: &[&[u64]], out: &m
         bits_set = write_words(words, slot_length(area_bytes, layout.max_peers as usize, slot), out)?;
         writeln!(out, "}}")?;
     }
-    // Of the last slot only; that is what the tool counts.
+    // As in drbdmeta, this counts only the last slot.
     writeln!(out, "# bits-set {bits_set};")
 }
 
@@ -62,7 +62,7 @@ fn write_v09_head(superblock: &Superblock, layout: &Layout, out: &mut impl Write
     writeln!(out, "node-id {};", superblock.node_id.map_or(-1, |id| i32::from(id.number())))?;
     writeln!(out, "current-uuid 0x{};", superblock.generations.current)?;
     writeln!(out, "flags 0x{:08X};", superblock.flags.0)?;
-    // Tools before 9.27 stop at the word, and all read a text without it as zero: so it is said to people only.
+    // Print `members` as a comment only: drbdmeta before 9.27 rejects the keyword, and all versions default it to zero.
     if superblock.members != 0 {
         writeln!(out, "# members 0x{:016X};", superblock.members)?;
     }

@@ -1,24 +1,24 @@
-//! How much of a device its contents take, by their own account.
+//! Reads the size that a file system, volume manager or partition table states for itself.
 //!
-//! A file system that ends before the place of internal metadata goes on as it is; one that reaches further would lose its
-//! end. Each function reads one format's own statement of its size from the first bytes of the device.
+//! A file system that ends before the internal metadata stays intact; a longer one would be truncated. Each function
+//! reads one format's size from the first bytes of the device.
 //!
-//! Not here: what the contents are called (`probe`), and where metadata would be.
+//! `probe` identifies the format.
 
 use super::{EXT_SUPERBLOCK, has};
 
-/// What the contents of a device take of it, from its start.
+/// How much of a device its contents occupy, counted from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// As many bytes.
+    /// This many bytes.
     Bytes(u64),
-    /// All of it, whatever is written there: whoever uses it goes by the size of the device.
+    /// The whole device, because the format uses the device's size.
     Whole,
-    /// Nothing tells.
+    /// The size is unknown.
     Unknown,
 }
 
-/// Blocks of some size; a size that is no size tells nothing.
+/// The extent of `count` blocks; `Unknown` if a value is missing, or the product is zero or overflows.
 fn blocks(count: Option<u64>, block_bytes: Option<u64>) -> Extent {
     match count.zip(block_bytes).and_then(|(count, bytes)| count.checked_mul(bytes)) {
         Some(bytes) if bytes > 0 => Extent::Bytes(bytes),
@@ -55,7 +55,7 @@ pub(super) fn unknown(_: &[u8]) -> Extent {
     Extent::Unknown
 }
 
-/// The area's last page, in pages as large as the one that holds the header.
+/// The size of a swap area with 4 KiB pages, from its last page number.
 pub(super) fn swap_4k(head: &[u8]) -> Extent {
     swap(head, 4 << 10)
 }
@@ -69,14 +69,14 @@ fn swap(head: &[u8], page_bytes: u64) -> Extent {
     blocks(le32(head, 0x404).map(|last| last + 1), Some(page_bytes))
 }
 
-/// `label` is where LVM's label stands; it says where the volume's header is.
+/// The size of an LVM physical volume. The label at offset `label` points to its header.
 pub(super) fn lvm(head: &[u8], label: usize) -> Extent {
     let header = le32(head, label + 0x14).and_then(|offset| label.checked_add(usize::try_from(offset).ok()?));
     let stated = blocks(header.and_then(|header| le64(head, header.checked_add(0x20)?)), Some(1));
     if stated == Extent::Unknown { Extent::Whole } else { stated }
 }
 
-/// The count of blocks has a high half only where the feature `64bit` says so.
+/// The size of an ext2/3/4 file system. The block count has a high half only with the feature `64bit`.
 pub(super) fn ext(head: &[u8]) -> Extent {
     const INCOMPATIBLE_64BIT: u64 = 0x80;
     let is_wide = le32(head, EXT_SUPERBLOCK + 0x60).is_some_and(|features| features & INCOMPATIBLE_64BIT != 0);
@@ -90,7 +90,7 @@ pub(super) fn xfs(head: &[u8]) -> Extent {
     blocks(bytes(head, 8).map(u64::from_be_bytes), block_bytes)
 }
 
-/// What this device gives to the file system, which may have several.
+/// The size of this device's part of a btrfs file system, which may span several devices.
 pub(super) fn btrfs(head: &[u8]) -> Extent {
     blocks(le64(head, 0x1_00D1), Some(1))
 }
@@ -99,7 +99,7 @@ pub(super) fn reiserfs(head: &[u8]) -> Extent {
     blocks(le32(head, 0x1_0000), le16(head, 0x1_002C))
 }
 
-/// Counted in blocks of the device.
+/// The size of a JFS file system, which is counted in device blocks.
 pub(super) fn jfs(head: &[u8]) -> Extent {
     blocks(le64(head, 0x8008), le32(head, 0x8018))
 }
@@ -108,7 +108,7 @@ pub(super) fn f2fs(head: &[u8]) -> Extent {
     blocks(le64(head, 0x424), shifted(1, le32(head, 0x410)))
 }
 
-/// The copy of the boot sector lies behind what is counted.
+/// The size of an NTFS file system, plus the backup boot sector that follows it.
 pub(super) fn ntfs(head: &[u8]) -> Extent {
     blocks(le64(head, 0x28).and_then(|sectors| sectors.checked_add(1)), le16(head, 0x0B))
 }
@@ -117,7 +117,7 @@ pub(super) fn exfat(head: &[u8]) -> Extent {
     blocks(le64(head, 0x48), shifted(1, head.get(0x6C).map(|&shift| shift.into())))
 }
 
-/// A small count stands in a field of 16 bits, a large one in another, and then the small one is 0.
+/// The size of a FAT file system: the 16-bit sector count, or the 32-bit one if that is 0.
 pub(super) fn fat(head: &[u8]) -> Extent {
     let count = le16(head, 0x13).filter(|&small| small > 0).or_else(|| le32(head, 0x20));
     // A boot sector of another kind may say FAT too; a FAT has sectors of a known size.

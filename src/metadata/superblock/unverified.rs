@@ -1,7 +1,7 @@
-//! Taking a superblock from disk apart, and comparing it with what the device demands.
+//! Decodes a superblock and validates it against the device.
 //!
-//! Three judges in one: what drbdmeta checks, what the kernel checks at an attach, and that no bitmap slot has two
-//! owners, which a torn write can leave.
+//! It combines drbdmeta's checks, the kernel's checks at attach, and a check that no bitmap slot has two owners, which
+//! a torn write can cause.
 
 use bytes::Buf;
 
@@ -16,17 +16,17 @@ use crate::model::generation_id::GenerationId;
 use crate::model::ids::NodeId;
 use crate::model::units::SECTOR_BYTES;
 
-/// A block with the right magic; nothing in it has been compared with anything yet.
+/// A decoded superblock with a valid magic, whose other fields have not been validated yet.
 #[derive(Clone, Debug)]
 pub struct UnverifiedSuperblock {
-    /// All that fits the type; `node_id` and `bitmap_index` are still missing.
+    /// The decoded fields, except `node_id` and `bitmap_index`, which need validation first.
     fields: Superblock,
     node_id: i32,
     bitmap_indexes: [i32; PEER_ENTRIES],
 }
 
 impl UnverifiedSuperblock {
-    /// Finds out the format and takes the fields apart.
+    /// Detects the format from the magic and decodes the fields.
     pub fn decode(bytes: &[u8]) -> Result<Self, SuperblockError> {
         let block = bytes.first_chunk::<METADATA_BLOCK_BYTES>();
         let block = block.ok_or(SuperblockError::Length { found: bytes.len() })?;
@@ -52,11 +52,11 @@ impl UnverifiedSuperblock {
         self.fields.format
     }
 
-    /// Compares all fields with what a device of `device_bytes` bytes demands; what drbdmeta or the kernel would refuse
-    /// is refused, except that the activity log need not be clean.
+    /// Validates all fields for a device of `device_bytes` bytes, and returns the superblock with its layout. Refuses
+    /// what drbdmeta or the kernel would refuse, except an unclean activity log.
     pub fn judge(self, placement: Placement, device_bytes: u64) -> Result<(Superblock, Layout), SuperblockError> {
         let Self { mut fields, node_id, bitmap_indexes } = self;
-        // A device of its own may have grown since: the area is what it was made for.
+        // An external metadata device may have grown; the area keeps the size that it was created with.
         let stated_bytes = u64::from(fields.md_size_sectors) * SECTOR_BYTES;
         let area_bytes = match placement {
             Placement::FlexibleExternal => device_bytes.min(stated_bytes),
@@ -174,7 +174,8 @@ fn judge_node_id(found: i32) -> Result<Option<NodeId>, SuperblockError> {
     u8::try_from(found).ok().and_then(NodeId::new).map(Some).ok_or(range)
 }
 
-/// The own entry must be empty: the kernel would take its slot for a peer's.
+/// Validates a peer's bitmap index. This node's own entry must have none, or the kernel would treat the slot as a
+/// peer's.
 fn judge_bitmap_index(
     peer: usize,
     found: i32,
@@ -190,7 +191,7 @@ fn judge_bitmap_index(
     }
 }
 
-/// No tool writes a slot with two owners; a torn write that moved a slot between distant entries leaves one.
+/// Checks that no bitmap slot has two owners. A torn write that moved a slot between distant entries can cause that.
 fn judge_owners(peers: &[PeerEntry; PEER_ENTRIES]) -> Result<(), SuperblockError> {
     let mut owners = [None; PEER_ENTRIES];
     for (second, entry) in peers.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Our client and servers that are not ours.
+//! Tests of the NBD client against scripted server replies.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn read_result(transcript: &str) -> Result<Result<Bytes, (u32, String)>, ClientE
     }
 }
 
-/// A transcript with a run of `count` equal bytes behind it.
+/// Appends `count` copies of `byte` to a transcript.
 fn then(transcript: &str, byte: u8, count: usize) -> String {
     format!("{transcript} {}", format!("{byte:02x}").repeat(count))
 }
