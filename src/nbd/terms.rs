@@ -1,4 +1,4 @@
-//! What a client and the server have agreed on when an export is opened.
+//! The parameters that a client and the server have negotiated when an export is opened.
 
 use std::fmt;
 
@@ -9,18 +9,18 @@ use super::wire::{RequestHeader, TransmissionFlags};
 const WRITETHROUGH: &str = "/writethrough";
 const CLIENT: &str = "/client=";
 
-/// What a client that connects anew asks for behind the name of an export: `NAME[/writethrough][/client=WHO]`.
+/// Options that a reconnecting client appends to the export name: `NAME[/writethrough][/client=WHO]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Suffix {
-    /// Every request counts as having `FUA`: its application would not learn of a cache that was lost.
+    /// Treat every request as `FUA`, because the client's application would not notice a lost write cache.
     pub writes_through: bool,
-    /// It uses one connection at a time. The first command on this one ends those before it, on which writes may still be under way
-    /// that it has sent again since, and overwritten.
+    /// The name of a client that uses one connection at a time. Its first command on this connection closes its earlier
+    /// ones, which may still carry writes that it has since resent and overwritten.
     pub client: Option<String>,
 }
 
 impl Suffix {
-    /// The export's own name, and what stands behind it.
+    /// Splits a requested name into the export's name and the suffix.
     #[must_use]
     pub fn split(name: &str) -> (&str, Self) {
         let named = name.rsplit_once(CLIENT).filter(|(_, who)| !who.is_empty() && !who.contains('/'));
@@ -37,7 +37,7 @@ impl fmt::Display for Suffix {
     }
 }
 
-/// How requests and replies are framed. Each form can say all that the one before can.
+/// The framing of requests and replies. Each variant can express everything that the previous one can.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Headers {
     /// A reply is an error number, and a read's data.
@@ -65,14 +65,14 @@ impl Headers {
 pub struct Terms {
     /// The framing.
     pub headers: Headers,
-    /// What `BLOCK_STATUS` tells of, each once. None with simple replies.
+    /// The distinct contexts selected for `BLOCK_STATUS`. Empty with simple replies.
     pub contexts: Vec<Context>,
-    /// What stood behind the name.
+    /// The options from the export name's suffix.
     pub suffix: Suffix,
 }
 
 impl Terms {
-    /// What an export offers on these terms.
+    /// The transmission flags of `export` with these negotiated parameters.
     #[must_use]
     pub fn flags(&self, export: &Export) -> TransmissionFlags {
         TransmissionFlags(export.transmission_flags())

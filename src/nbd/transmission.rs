@@ -1,4 +1,4 @@
-//! The phase after an export is open: requests in, commands out, replies back.
+//! The NBD transmission phase: parses requests into commands, and encodes their replies.
 //!
 //! ```text
 //!   Header ──► (validate) ──► Command                        ──► Header
@@ -7,8 +7,8 @@
 //!      └──► Ended
 //! ```
 //!
-//! A refused request is answered here, after its payload was read, so that the stream stays in step. An admitted one
-//! takes a slot; the slot remembers what the reply needs, so the client's cookie may be anything, even one in use.
+//! A refused request gets its error reply here, after its payload has been read, so that the framing is kept. An
+//! accepted request takes a slot that stores what the reply needs, so the client may use any cookie, even a duplicate.
 
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
@@ -29,22 +29,23 @@ pub const NO_SLOT: u32 = u32::MAX;
 /// A validated request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// The client's name for it. Not an index: clients may reuse cookies.
+    /// The client's identifier for the request. It need not be unique.
     pub cookie: u64,
-    /// Our name for it until it is replied to.
+    /// The server's identifier for the command, to pass to `Session::reply`.
     pub slot: u32,
-    /// What to do.
+    /// The requested operation.
     pub kind: CommandKind,
 }
 
-/// What to do. Offsets and lengths are in bytes, multiples of the export's smallest block, inside the export and not empty.
+/// The operation that a client requests. Offsets and lengths are bytes, and multiples of the export's minimum block
+/// size. Ranges are non-empty and within the export.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandKind {
     /// Read; answered by [`Reply::Data`].
     Read {
         /// First byte.
         offset: u64,
-        /// How many.
+        /// The length in bytes.
         bytes: u32,
     },
     /// Write.
@@ -62,7 +63,7 @@ pub enum CommandKind {
     Trim {
         /// First byte.
         offset: u64,
-        /// How many.
+        /// The length in bytes.
         bytes: u64,
         /// Reply only when it is stable.
         fua: bool,
@@ -71,11 +72,11 @@ pub enum CommandKind {
     WriteZeroes {
         /// First byte.
         offset: u64,
-        /// How many.
+        /// The length in bytes.
         bytes: u64,
         /// Reply only when it is stable.
         fua: bool,
-        /// The space may be given back.
+        /// The range may be deallocated.
         may_unmap: bool,
         /// Answer [`NbdErrno::ENOTSUP`] at once if this is no faster than writing.
         fast: bool,
@@ -84,7 +85,7 @@ pub enum CommandKind {
     Cache {
         /// First byte.
         offset: u64,
-        /// How many.
+        /// The length in bytes.
         bytes: u64,
     },
     /// Describe a range; answered by [`Reply::Status`].
@@ -115,11 +116,11 @@ pub enum Reply {
     Data(Vec<Bytes>),
     /// The answer of each context that was asked.
     Status(Vec<Status>),
-    /// It failed; the words reach clients that speak structured replies.
+    /// The command failed. The message is sent only to clients that use structured replies.
     Error(NbdErrno, String),
 }
 
-/// What a reply needs to know of its command.
+/// The details of a command in flight that are needed to encode its reply.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     envelope: Envelope,
@@ -130,7 +131,7 @@ struct InFlight {
 #[derive(Debug)]
 enum Expect {
     Header,
-    /// Its payload needs room.
+    /// The request waits until the memory allowance has room for its payload.
     Memory(RequestHeader),
     Payload(RequestHeader),
     Discard {
@@ -148,7 +149,7 @@ pub(super) struct Allowed {
     pub(super) at_most: u64,
 }
 
-/// One client's open export.
+/// The transmission phase of one session.
 #[derive(Debug)]
 pub(super) struct Transmission {
     export: Export,
@@ -183,7 +184,7 @@ impl Transmission {
 
     pub(super) fn payload_bytes_held(&self) -> u64 {
         match &self.expect {
-            // The caller may gather all of it before it is thrown away.
+            // The caller may buffer a whole payload even if it is then discarded.
             Expect::Payload(request) | Expect::Discard { request, .. } => self.payload_bytes_in_flight + request.bytes,
             Expect::Header | Expect::Memory(_) | Expect::Ended => self.payload_bytes_in_flight,
         }
@@ -209,7 +210,7 @@ impl Transmission {
         matches!(self.expect, Expect::Ended)
     }
 
-    /// Reads no more; replies go on.
+    /// Stops parsing requests. Replies can still be encoded.
     pub(super) fn end(&mut self) {
         self.expect = Expect::Ended;
     }
@@ -349,7 +350,7 @@ impl Transmission {
         out.push(Output::Send(answer.freeze()));
     }
 
-    /// Asserts every law.
+    /// Asserts all invariants.
     pub(super) fn check(&self, limits: &Limits) {
         assert!(self.in_flight.len() <= limits.commands_in_flight_max, "commands in flight are limited");
         let sum: u64 = self.in_flight.iter().map(|(_, command)| command.payload_bytes).sum();

@@ -3,7 +3,7 @@
 //! `nbd+unix:///EXPORT?socket=PATH` and `nbd://HOST:PORT/EXPORT`; in both parts everything but letters, digits, `-._~` and
 //! `/` is written as `%XX`, so that a blank, a `?` or a `%` of a name stays part of it. libnbd and qemu read it so.
 
-/// The text as part of a URI.
+/// Percent-encodes `text` for use in an NBD URI.
 #[must_use]
 pub fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
@@ -16,7 +16,7 @@ pub fn escaped(text: &str) -> String {
     out
 }
 
-/// The text that a part of a URI stands for; `None` if it is not written as one, or does not stand for text.
+/// Percent-decodes part of a URI. `None` if an escape is malformed or the result is not UTF-8.
 #[must_use]
 pub fn unescaped(part: &str) -> Option<String> {
     let mut out = Vec::with_capacity(part.len());

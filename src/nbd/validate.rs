@@ -12,29 +12,29 @@ use super::status::{Context, EXTENTS_MAX, Query};
 use super::terms::{Headers, Terms};
 use super::wire::{CommandFlags, CommandNumber, NbdErrno, RequestHeader, TransmissionFlags};
 
-/// A request that passed.
+/// A request that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admitted {
     /// A command, complete.
     Command(CommandKind),
-    /// Its payload is still to come, and is not too long to be kept; [`complete`] makes the command.
+    /// The request has a payload of acceptable length still to come. [`complete`] then builds the command.
     Payload,
 }
 
-/// A request that did not.
+/// A request that failed validation, with the error to send.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{errno}: {message}")]
 pub struct Refused {
-    /// What the client is told in a number.
+    /// The error number for the client.
     pub errno: NbdErrno,
-    /// And in words.
+    /// The error message for the client.
     pub message: String,
 }
 
-/// Judges one request against the export it is for.
+/// Validates a request against its export, the negotiated parameters and the limits.
 ///
 /// # Errors
-/// The answer to send when the request must not reach the replica.
+/// The error reply to send instead of passing the request to the replica.
 pub fn validate(request: &RequestHeader, export: &Export, terms: &Terms, limits: &Limits) -> Result<Admitted, Refused> {
     let offered = terms.flags(export);
     let rule = Rule::of(request.command).ok_or_else(|| unknown_command(request))?;
@@ -57,17 +57,17 @@ pub fn validate(request: &RequestHeader, export: &Export, terms: &Terms, limits:
     Ok(if has_payload(request, terms.headers) { Admitted::Payload } else { Admitted::Command(admit(request, terms)) })
 }
 
-/// Whether as many bytes as its length says follow a request on the wire, be it a good one or not.
+/// Whether a payload of `request.bytes` follows the header on the wire, even if the request is invalid.
 #[must_use]
 pub fn has_payload(request: &RequestHeader, headers: Headers) -> bool {
     request.command == CommandNumber::WRITE
         || (headers == Headers::Extended && request.flags.contains(CommandFlags::PAYLOAD_LEN))
 }
 
-/// The command of a request that was [`Admitted::Payload`], now that all of that is here.
+/// Builds the command for an [`Admitted::Payload`] request once its payload has arrived.
 ///
 /// # Errors
-/// The payload of a `BLOCK_STATUS` has a bad length in it, or a context that was not chosen, or one twice.
+/// A `BLOCK_STATUS` payload has an invalid length field, an unselected context, or a duplicate context.
 pub fn complete(
     request: &RequestHeader,
     mut payload: Bytes,
@@ -91,17 +91,17 @@ pub fn complete(
 }
 
 enum Extent {
-    /// Offset and length mean nothing.
+    /// Offset and length must be zero.
     None,
-    /// As many bytes travel with the request or its reply.
+    /// The length is that of the data in the request or its reply.
     Payload,
     /// Any part of the export.
     Range,
-    /// The same, but its length may stand in a payload.
+    /// Like `Range`, but the length may be given in a payload.
     Status,
 }
 
-/// What the protocol says of one command.
+/// The validation rules for one command.
 struct Rule {
     needs: TransmissionFlags,
     flags: CommandFlags,
@@ -275,7 +275,7 @@ mod tests {
             (WRITE, 0, 0, 513, invalid),
             (TRIM, 0, 256, 512, invalid),
             (ZEROES, 0, 0, 100, invalid),
-            // Nothing at all.
+            // Zero length.
             (READ, 0, 0, 0, invalid),
             (WRITE, 0, 0, 0, invalid),
             (TRIM, 0, 0, 0, invalid),
@@ -289,7 +289,7 @@ mod tests {
             (TRIM, FAST, 0, 512, invalid),
             (WRITE, 0x8000, 0, 512, invalid),
             (FLUSH, 32, 0, 0, invalid),
-            // A flush has no place.
+            // A flush takes no offset or length.
             (FLUSH, 0, 512, 0, invalid),
             (FLUSH, 0, 0, 512, invalid),
             // Block status without a context.

@@ -1,10 +1,8 @@
 //! The fixed headers of the NBD protocol. All integers are big-endian.
 //!
-//! A header is a struct with `encode` and `decode` and its size beside it. Decoding checks length and magic and accepts
-//! every other value: what it means is for others to judge.
+//! Each header is a struct with `encode`, `decode` and its size. Decoding checks only length and magic.
 //!
-//! Not here: the numbers and their names (`numbers`, to be had from here), what any of it means (`negotiation`,
-//! `transmission`, `validate`).
+//! The constants are re-exported from `numbers`. `negotiation`, `transmission` and `validate` interpret the fields.
 
 use bytes::{Buf, BufMut};
 
@@ -15,7 +13,7 @@ pub use super::numbers::{
 
 /// Opens the server's greeting: `NBDMAGIC`.
 pub const GREETING_MAGIC: u64 = 0x4e42_444d_4147_4943;
-/// Follows it in the newstyle handshake, and opens every option: `IHAVEOPT`.
+/// The magic `IHAVEOPT`, which follows `NBDMAGIC` in the greeting and starts every option.
 pub const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
 /// Opens every reply to an option.
 pub const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
@@ -27,7 +25,7 @@ pub const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
 pub const CHUNK_MAGIC: u32 = 0x668e_33ef;
 /// Opens every request once 64-bit headers are agreed on.
 pub const EXTENDED_REQUEST_MAGIC: u32 = 0x21e4_1c71;
-/// And every chunk.
+/// The magic of every reply chunk once 64-bit headers are negotiated.
 pub const EXTENDED_CHUNK_MAGIC: u32 = 0x6e8a_278c;
 
 /// The longest string (name, description, error message) the protocol allows, in bytes.
@@ -51,7 +49,7 @@ pub enum DecodeError {
     Magic {
         /// The magic of this header.
         expected: u64,
-        /// What stood there.
+        /// The value found instead.
         actual: u64,
     },
 }
@@ -100,7 +98,7 @@ impl Greeting {
 /// Opens an option; `bytes` of data follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionHeader {
-    /// What is asked.
+    /// The option type.
     pub kind: OptionKind,
     /// Length of the data.
     pub bytes: u32,
@@ -133,7 +131,7 @@ impl OptionHeader {
 pub struct OptionReplyHeader {
     /// The option answered.
     pub option: OptionKind,
-    /// The answer.
+    /// The reply type.
     pub reply: OptionReplyKind,
     /// Length of the data.
     pub bytes: u32,
@@ -168,7 +166,7 @@ impl OptionReplyHeader {
 pub struct RequestHeader {
     /// Modifiers.
     pub flags: CommandFlags,
-    /// What to do.
+    /// The command type.
     pub command: CommandNumber,
     /// The client's name for this request, returned in the reply.
     pub cookie: u64,
@@ -229,7 +227,7 @@ impl RequestHeader {
 /// A simple reply; the data of a successful `READ` follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SimpleReply {
-    /// 0 for success.
+    /// The NBD error number, or 0 for success.
     pub errno: u32,
     /// The request answered.
     pub cookie: u64,

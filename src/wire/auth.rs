@@ -1,6 +1,6 @@
-//! What peers prove to each other, and what data packets prove about their data: HMACs and digests.
+//! HMACs for peer authentication, and digests for data integrity.
 //!
-//! Not here: who sends which packet when, and where random bytes come from.
+//! The caller sequences the packets and supplies the random bytes.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub const CHALLENGE_BYTES: usize = 64;
 /// The key is the shared secret, cut to this many bytes.
 pub const KEY_BYTES_MAX: usize = 64;
 
-/// One row an algorithm: variant, name in the configuration and on the wire, size of its result.
+/// Defines an algorithm enum from rows of variant, name (in the configuration and on the wire), and digest size.
 macro_rules! algorithms {
     ($(#[$doc:meta])* $type:ident { $($(#[$row:meta])* $variant:ident $name:literal $bytes:literal;)+ }) => {
         $(#[$doc])*
@@ -50,27 +50,27 @@ macro_rules! algorithms {
 }
 
 algorithms! {
-    /// `cram-hmac-alg`.
+    /// The hash algorithm for peer authentication (`cram-hmac-alg`).
     HmacAlgorithm {
         /// Weak; for old peers.
         Md5 "md5" 16;
-        /// The common one.
+        /// SHA-1, the common choice.
         Sha1 "sha1" 20;
-        /// The strong one.
+        /// SHA-256, the strongest choice.
         Sha256 "sha256" 32;
     }
 }
 
 algorithms! {
-    /// `data-integrity-alg`, `verify-alg`, `csums-alg`.
+    /// The digest algorithm for `data-integrity-alg`, `verify-alg` and `csums-alg`.
     DigestAlgorithm {
-        /// Fast; finds accidents.
+        /// Fast; detects accidental corruption.
         Crc32c "crc32c" 4;
-        /// Finds accidents.
+        /// Detects accidental corruption.
         Md5 "md5" 16;
-        /// Finds accidents.
+        /// Detects accidental corruption.
         Sha1 "sha1" 20;
-        /// Finds intent too.
+        /// Also resists deliberate collisions.
         Sha256 "sha256" 32;
     }
 }
@@ -81,13 +81,13 @@ pub fn hmac(algorithm: HmacAlgorithm, key: &[u8], message: &[u8]) -> Vec<u8> {
     Hash::from(algorithm).hmac(key, message)
 }
 
-/// The digest of `data` as it stands in packets; crc32c as the four bytes of its usual value, lowest first.
+/// The digest of `data` in wire format. CRC-32C is its usual value in little-endian order.
 #[must_use]
 pub fn digest(algorithm: DigestAlgorithm, data: &[u8]) -> Bytes {
     Hash::from(algorithm).digest(data)
 }
 
-/// Whether both are equal, in a time that does not tell where they differ.
+/// Compares two byte strings in constant time.
 #[must_use]
 pub fn equal(left: &[u8], right: &[u8]) -> bool {
     if left.len() != right.len() {

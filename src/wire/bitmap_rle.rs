@@ -26,10 +26,10 @@ pub trait BitSource {
     fn next_clear(&self, from: u64) -> Option<u64>;
 }
 
-/// Why a payload is not a piece of this bitmap.
+/// Why a run-length encoded bitmap payload is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RleError {
-    /// Not even a first byte.
+    /// The payload is empty.
     #[error("empty RLE packet")]
     Empty,
     /// Byte 0 names another code.
@@ -80,7 +80,7 @@ const fn level(bits: u32, prefix_bits: u32, prefix: u64, first: u64) -> Level {
     Level { bits, prefix_bits, prefix, first }
 }
 
-/// Each begins one after the one before ends.
+/// The code table. The levels cover consecutive ranges of run lengths.
 const LEVELS: [Level; 10] = [
     level(2, 1, 0x00, 1),
     level(3, 2, 0x01, 3),
@@ -186,7 +186,7 @@ impl BitWriter {
         Self { bytes: Vec::new(), bytes_max, bits: 0 }
     }
 
-    /// False, and nothing written, if the code does not fit.
+    /// Appends the code for a run length. Returns false, and writes nothing, if it does not fit.
     fn put_run(&mut self, run: u64) -> bool {
         let Some(level) = LEVELS.iter().find(|level| run <= level.last()) else { return false };
         let after = self.bits + level.bits as usize;

@@ -1,14 +1,15 @@
-//! A whole bitmap as a sequence of packets, sent and received.
+//! Sends and receives a whole bitmap as a sequence of packets.
 //!
-//! No packet says where it belongs: each begins where the last ended, so both ends keep a position. Runs may end at any
-//! bit; words begin at a multiple of 64. Plain words after runs go back to the last such multiple.
+//! Packets carry no offset: each starts where the previous one ended, so both ends track a position. Run-length packets
+//! may end at any bit. Plain packets start at a multiple of 64 bits, so after runs they step back to the last such
+//! multiple.
 //!
 //! ```text
 //! ... runs, to the last bit                     end: nothing follows
-//! ... words, with the last word | no words      end: an empty packet says so
+//! ... words, with the last word | no words      end: marked by an empty packet
 //! ```
 //!
-//! Invariants: a piece never goes beyond the bitmap; a transfer ends exactly at the last bit.
+//! Invariants: a packet never extends beyond the bitmap; a transfer ends exactly at the last bit.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
@@ -38,15 +39,15 @@ pub trait BitSink {
     fn merge_words(&mut self, first_word: u64, words: &[u8]);
 }
 
-/// The peer's bitmap is not one of ours.
+/// An invalid packet in a bitmap transfer from the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BitmapError {
-    /// Plain words are as many as fit, or the rest.
+    /// A plain packet is neither full nor exactly the rest of the bitmap.
     #[error("receive_bitmap_plain:want ({want}) != size ({size})")]
     PlainSize {
-        /// Bytes due.
+        /// The expected size in bytes.
         want: usize,
-        /// Bytes that came.
+        /// The received size in bytes.
         size: usize,
     },
     /// A bad run.
@@ -174,7 +175,7 @@ impl BitmapReceiver {
         Self { cursor: Cursor::new(bits, version), done: false }
     }
 
-    /// Takes the next packet; true when it was the last.
+    /// Merges the next packet into `bitmap`. Returns true if it was the last.
     pub fn receive(&mut self, packet: &Packet, bitmap: &mut impl BitSink) -> Result<bool, BitmapError> {
         match packet {
             Packet::Bitmap(words) if !self.done => self.merge_words(words, bitmap)?,

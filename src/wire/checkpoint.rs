@@ -1,7 +1,7 @@
-//! What two nodes of ours tell each other about checkpoints.
+//! The checkpoint messages that two shimai nodes exchange.
 //!
 //! ```text
-//!   | u64 checkpoint | u32 kind | u32 round | u64 number |   and of kind 3 a page of 4096 bytes
+//!   | u64 checkpoint | u32 kind | u32 round | u64 number |   and for kind 3 a page of 4096 bytes
 //! ```
 
 use bytes::BufMut;
@@ -12,31 +12,31 @@ use crate::model::ids::CheckpointId;
 
 const PAGE_BYTES: usize = 4096;
 
-/// One sentence about one checkpoint of a volume.
+/// A message about one checkpoint of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointWord {
-    /// Which.
+    /// The checkpoint that the message concerns.
     pub id: CheckpointId,
-    /// Counts the asker's attempts; an answer repeats it.
+    /// The requester's attempt counter, which a reply repeats.
     pub round: u32,
-    /// What is said.
+    /// The message type and its arguments.
     pub says: Says,
 }
 
-/// What is said about a checkpoint.
+/// The content of a checkpoint message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Says {
-    /// The sender knows what has changed since.
+    /// The sender has the set of changes since the checkpoint.
     Has,
-    /// Nobody needs it any more.
+    /// The checkpoint is no longer needed.
     Forgot,
     /// Asks for the first page of changes that has this number or a higher one.
     Wants(u64),
-    /// That page, and its number.
+    /// The reply to `Wants`: a page number, and that page of changed-block bits.
     Page(u64, Box<[u8; PAGE_BYTES]>),
     /// There is no further page. From this byte on everything counts as changed.
     End(u64),
-    /// The sender cannot tell now, and will say `Has` when it can.
+    /// The sender cannot provide the changes now, and will send `Has` when it can.
     Lacks,
 }
 

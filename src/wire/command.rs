@@ -21,7 +21,8 @@ pub const fn data_bytes_max(version: u32) -> u32 {
     }
 }
 
-/// Head and small variable parts fit one page with their header; so do the pieces of a bitmap.
+/// The size limit for a packet's head (everything but a data payload) and for a bitmap packet: one page, including the
+/// header.
 pub(super) const HEAD_BYTES_MAX: u32 = 4096;
 /// Longest algorithm name or secret, with its terminating zero.
 pub(super) const NAME_BYTES_MAX: u32 = 64;
@@ -39,7 +40,7 @@ pub enum Streams {
     Meta,
     /// Either.
     Both,
-    /// No stream: a number with a name that 8.4 does not act on.
+    /// No stream: DRBD 8.4 names this command but does not handle it.
     Neither,
 }
 
@@ -51,12 +52,12 @@ impl Streams {
     }
 }
 
-/// What follows the header.
+/// The layout of the bytes after a command's header, which determines their legal length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Body {
     /// Exactly so many bytes.
     Exact(u32),
-    /// From, to.
+    /// A length between a minimum and a maximum, inclusive.
     Between(u32, u32),
     /// Head of 24, the sender's integrity digest, blocks of data.
     Blocks,
@@ -82,7 +83,7 @@ pub(super) struct LengthRule {
 macro_rules! commands {
     ($($(#[$doc:meta])* $number:literal $variant:ident $name:literal $streams:ident $version:literal $features:ident
         $body:expr;)+) => {
-        /// What a packet is, as its header says.
+        /// The packet type in a header.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
         pub enum Command { $($(#[$doc])* $variant = $number,)+ }
@@ -161,15 +162,15 @@ commands! {
     0x0e State "ReportState" Data 86 NONE Body::Exact(4);
     /// A resync begins; its id.
     0x0f SyncUuid "ReportSyncUUID" Data 86 NONE Body::Exact(8);
-    /// Random bytes to be signed.
+    /// A random authentication challenge.
     0x10 AuthChallenge "AuthChallenge" Data 86 NONE Body::Between(64, 128);
-    /// The signature.
+    /// The HMAC of the challenge.
     0x11 AuthResponse "AuthResponse" Data 86 NONE Body::Between(0, DIGEST_BYTES_MAX);
     /// Asks the peer to agree to a change of a volume's state.
     0x12 StateChangeRequest "StateChgRequest" Data 86 NONE Body::Exact(8);
-    /// Are you there?
+    /// A keepalive request.
     0x13 Ping "Ping" Meta 86 NONE Body::Exact(0);
-    /// Yes.
+    /// The reply to `Ping`.
     0x14 PingAck "PingAck" Meta 86 NONE Body::Exact(0);
     /// Write received (protocol B).
     0x15 RecvAck "RecvAck" Meta 86 NONE Body::Exact(24);
@@ -177,7 +178,7 @@ commands! {
     0x16 WriteAck "WriteAck" Meta 86 NONE Body::Exact(24);
     /// Write on disk, and the block is in sync now.
     0x17 ResyncWriteAck "RSWriteAck" Meta 86 NONE Body::Exact(24);
-    /// Two primaries: your write lost.
+    /// Two Primaries: the receiver's write was superseded by a concurrent one.
     0x18 Superseded "Superseded" Meta 86 NONE Body::Exact(24);
     /// Write failed.
     0x19 NegAck "NegAck" Meta 86 NONE Body::Exact(24);
@@ -189,13 +190,13 @@ commands! {
     0x1c BarrierAck "BarrierAck" Meta 86 NONE Body::Exact(8);
     /// Answer to `StateChangeRequest`.
     0x1d StateChangeReply "StateChgReply" Meta 86 NONE Body::Exact(4);
-    /// Verify: send me your digest.
+    /// Online verify: requests the digest of a range.
     0x1e OnlineVerifyRequest "OVRequest" Data 86 NONE Body::Exact(24);
-    /// Verify: my digest.
+    /// Online verify: the digest of the requested range.
     0x1f OnlineVerifyReply "OVReply" Data 86 NONE Body::Between(25, 24 + DIGEST_BYTES_MAX);
     /// Verify: equal or not.
     0x20 OnlineVerifyResult "OVResult" Meta 86 NONE Body::Exact(24);
-    /// Resync read with the digest of what the asker has.
+    /// Resync read with the digest of the requester's data.
     0x21 ChecksumResyncRequest "CsumRSRequest" Data 89 NONE Body::Between(25, 24 + DIGEST_BYTES_MAX);
     /// Answer: digests are equal.
     0x22 ResyncIsInSync "CsumRSIsInSync" Meta 86 NONE Body::Exact(24);
@@ -211,9 +212,9 @@ commands! {
     0x29 ResyncCancel "RSCancel" Meta 97 NONE Body::Exact(24);
     /// Asks the peer to agree to a change of the connection's state.
     0x2a ConnectionStateChangeRequest "conn_st_chg_req" Data 100 NONE Body::Exact(8);
-    /// Its answer.
+    /// The reply to `ConnectionStateChangeRequest`.
     0x2b ConnectionStateChangeReply "conn_st_chg_reply" Meta 100 NONE Body::Exact(4);
-    /// Two primaries: try again.
+    /// Two Primaries: the receiver must resend its write.
     0x2c RetryWrite "RetryWrite" Meta 100 NONE Body::Exact(24);
     /// `Protocol` while connected.
     0x2d ProtocolUpdate "protocol_update" Data 100 NONE Body::Protocol;
@@ -227,9 +228,10 @@ commands! {
     0x34 WriteSame "WriteSame" Data 86 WSAME Body::Pattern;
     /// Write zeroes.
     0x36 Zeroes "Zeroes" Data 86 WZEROES Body::Exact(28);
-    /// What the sender did alone. Ours, far from the numbers that DRBD hands out, and one that may be skipped.
+    /// A shimai extension: the changes that the sender made while disconnected. Its number is far from DRBD's, in the
+    /// range that a peer may skip.
     0x5348 Divergence "Divergence" Data 86 WORDS Body::Between(Divergence::BYTES_MIN, Divergence::BYTES_MAX);
-    /// Which member of which cluster the sender is, and under which grant it sends data.
+    /// The cluster handshake: the sender's identity, and the grant under which it sends data.
     0x534a Introduction "Introduction" Data 86 GRANTS Body::Exact(introduction::BYTES);
     /// What has changed since a checkpoint.
     0x534b Checkpoint "Checkpoint" Data 86 WORDS Body::Between(CheckpointWord::BYTES_MIN, CheckpointWord::BYTES_MAX);
@@ -244,7 +246,7 @@ commands! {
 }
 
 impl Command {
-    /// Numbers above this one may be skipped by who does not know them.
+    /// A receiver may skip unknown commands with numbers above this one.
     pub const MAY_IGNORE: u16 = 0x100;
 
     /// The number in the header.

@@ -1,7 +1,7 @@
-//! Packets about blocks: writes, reads, resync, verify, their answers and acks.
+//! The packets for block I/O: writes, reads, resync, verify, and their replies and acks.
 //!
-//! Every range read from the wire has been judged: whole sectors, not empty unless an ack, within the limit of its kind,
-//! and of a byte position that fits 63 bits. So arithmetic on it cannot overflow.
+//! Every decoded range is validated: whole sectors, non-empty except in an ack, within the limit for its packet type,
+//! and at a byte offset that fits 63 bits. Arithmetic on it therefore cannot overflow.
 
 use bytes::{BufMut, Bytes};
 
@@ -20,12 +20,12 @@ pub(super) const PATTERN_BYTES_MAX: u32 = 4096;
 /// Sectors whose byte position fits 63 bits.
 const SECTOR_MAX: u64 = 1 << 54;
 
-/// Ties an answer to a request: eight bytes that the asker chose and the answer repeats untouched.
+/// Matches a reply with its request: eight opaque bytes that the requester chooses and the reply repeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockId(pub [u8; 8]);
 
 impl BlockId {
-    /// All resync traffic.
+    /// The id used for all resync requests.
     pub const RESYNC: Self = Self([0xff; 8]);
     /// Result of online verify: equal.
     pub const IN_SYNC: Self = Self(4711_u64.to_be_bytes());
@@ -45,7 +45,7 @@ impl BlockId {
     }
 }
 
-/// Names an epoch: four bytes that the writer chose and the barrier ack repeats untouched.
+/// Identifies a write epoch: four opaque bytes that the writer chooses and the barrier ack repeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BarrierId(pub [u8; 4]);
 
@@ -70,7 +70,7 @@ pub struct DataFlags(pub u32);
 impl DataFlags {
     /// No flag.
     pub const NONE: Self = Self(0);
-    /// Somebody waits for it.
+    /// A synchronous write: an application is waiting for it.
     pub const RW_SYNC: Self = Self(2);
     /// A resync runs: when written, the receiver may clear the bits and answer `ResyncWriteAck`.
     pub const MAY_SET_IN_SYNC: Self = Self(4);
@@ -97,7 +97,7 @@ impl DataFlags {
         self.0 & other.0 == other.0
     }
 
-    /// Both.
+    /// The union of both sets of flags.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -121,7 +121,7 @@ impl DataFlags {
     }
 }
 
-/// Refuses ranges that arithmetic or the limits of a kind of packet do not allow.
+/// Validates a range: whole sectors, a length in `min..=max`, and a start that cannot overflow.
 fn judge_range(command: Command, sector: u64, bytes: u64, min: u64, max: u64) -> Result<Sector, WireError> {
     let fits = sector <= SECTOR_MAX && (min..=max).contains(&bytes) && bytes.is_multiple_of(SECTOR_BYTES);
     if fits { Ok(Sector(sector)) } else { Err(WireError::BadRange { command, sector, bytes }) }
@@ -130,9 +130,9 @@ fn judge_range(command: Command, sector: u64, bytes: u64, min: u64, max: u64) ->
 /// A mirrored write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Data {
-    /// Where.
+    /// The first sector.
     pub sector: Sector,
-    /// The writer's name for the write.
+    /// The writer's identifier for the write, repeated in the ack.
     pub block_id: BlockId,
     /// The sender's packet counter for this volume.
     pub sequence: u32,
@@ -170,15 +170,15 @@ impl Data {
 /// A write without data: discard or zeroes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    /// Where.
+    /// The first sector.
     pub sector: Sector,
-    /// The writer's name for the write.
+    /// The writer's identifier for the write, repeated in the ack.
     pub block_id: BlockId,
     /// The sender's packet counter for this volume.
     pub sequence: u32,
     /// Hints, and which ack is wanted.
     pub flags: DataFlags,
-    /// How much.
+    /// The length in bytes.
     pub bytes: u32,
 }
 
@@ -202,10 +202,10 @@ impl Trim {
     }
 }
 
-/// A write of one block, again and again over a range.
+/// A write-same request: one block repeated over a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
-    /// Where, how much, which ack.
+    /// The range to fill, with the write's identifier and flags.
     pub range: Trim,
     /// The sender's integrity digest over the block; empty without one.
     pub digest: Bytes,
@@ -234,12 +234,12 @@ impl Pattern {
     }
 }
 
-/// Blocks that were asked for.
+/// The data sent in reply to an application or resync read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadReply {
-    /// Where.
+    /// The first sector.
     pub sector: Sector,
-    /// The asker's name for the read.
+    /// The identifier from the read request.
     pub block_id: BlockId,
     /// The sender's integrity digest over the payload; empty without one.
     pub digest: Bytes,
@@ -247,7 +247,7 @@ pub struct ReadReply {
     pub payload: Bytes,
 }
 
-/// The blocks of a packed reply, if they are as many as it says, and that is not too many.
+/// Decompresses a packed reply. `None` if it is invalid, differs from its stated length, or exceeds `bytes_max`.
 pub(super) fn unpack(payload: &[u8], bytes_max: u32) -> Option<Bytes> {
     let (bytes, block) = payload.split_first_chunk().filter(|(bytes, _)| u32::from_le_bytes(**bytes) <= bytes_max)?;
     let mut blocks = vec![0; u32::from_le_bytes(*bytes) as usize];
@@ -255,11 +255,12 @@ pub(super) fn unpack(payload: &[u8], bytes_max: u32) -> Option<Bytes> {
 }
 
 impl ReadReply {
-    /// With its length (32 bits, little endian) and one block of LZ4 for a payload, if that saves an eighth. The digest stays that of the blocks.
+    /// Returns a compressed copy, or `None` if that saves less than an eighth. Its payload is the original length (32
+    /// bits, little-endian) and one LZ4 block. The digest still covers the uncompressed data.
     #[must_use]
     pub fn packed(&self) -> Option<Self> {
         let packed = lz4_flex::block::compress_prepend_size(&self.payload);
-        // What waits for a socket is counted by its length.
+        // Copy into an exact allocation, because queued send data is accounted by its length.
         (packed.len() <= self.payload.len() / 8 * 7)
             .then(|| Self { payload: Bytes::copy_from_slice(&packed), ..self.clone() })
     }
@@ -277,14 +278,14 @@ impl ReadReply {
     }
 }
 
-/// Asks for a range.
+/// A read, resync or verify request for a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockRequest {
-    /// Where.
+    /// The first sector.
     pub sector: Sector,
-    /// The asker's name for the request.
+    /// The requester's identifier, repeated in the reply.
     pub block_id: BlockId,
-    /// How much.
+    /// The length in bytes.
     pub bytes: u32,
 }
 
@@ -306,14 +307,14 @@ impl BlockRequest {
     }
 }
 
-/// Says what became of a request.
+/// A positive or negative acknowledgement of a block request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockAck {
-    /// Where, as in the request.
+    /// The first sector, as in the request.
     pub sector: Sector,
     /// As in the request, or the result of a verify.
     pub block_id: BlockId,
-    /// How much, as in the request.
+    /// The length in bytes, as in the request.
     pub bytes: u32,
     /// The sender's packet counter for this volume.
     pub sequence: u32,
@@ -337,7 +338,7 @@ impl BlockAck {
     }
 }
 
-/// A range and nothing else: all zero, or out of sync.
+/// Decodes a packet that holds only a range: `ResyncDeallocated` or `OutOfSync`.
 pub(super) fn decode_description(fields: &mut Fields) -> Result<(Sector, u32), WireError> {
     let sector = fields.u64()?;
     let bytes = fields.u32()?;

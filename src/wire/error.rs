@@ -1,6 +1,6 @@
-//! Why a connection must be closed: what the peer sent that it must not send.
+//! Protocol violations by the peer, which close the connection.
 //!
-//! Texts that the kernel also prints are worded as there, so that both logs of an incident read alike.
+//! Messages that the kernel also prints use its wording, so that both logs of an incident match.
 
 use thiserror::Error;
 
@@ -19,21 +19,21 @@ pub enum WireError {
         /// The version whose headers were expected.
         version: u32,
     },
-    /// The last field of the 16-byte header.
+    /// The padding field of the 16-byte header is not zero.
     #[error("Header padding is not zero")]
     HeaderPadding,
     /// A command that does not exist, or not on this stream.
     #[error("Unexpected {stream} packet {command}")]
     Unexpected {
-        /// Where it came.
+        /// The stream on which it arrived.
         stream: Stream,
-        /// What came.
+        /// The received command.
         command: CommandNumber,
     },
     /// More bytes than the fixed part where nothing follows it.
     #[error("No payload expected {command} l:{length}")]
     NoPayloadExpected {
-        /// What came.
+        /// The received command.
         command: Command,
         /// Length in the header.
         length: u32,
@@ -41,9 +41,9 @@ pub enum WireError {
     /// Fewer bytes than the fixed part.
     #[error("{command}: unexpected packet size, expected:{expected} received:{received}")]
     TooShort {
-        /// What came.
+        /// The received command.
         command: Command,
-        /// The least it must have.
+        /// The minimum length.
         expected: u32,
         /// Length in the header.
         received: u32,
@@ -51,28 +51,28 @@ pub enum WireError {
     /// More bytes than such a packet can have.
     #[error("{command}: unexpected packet size, at most:{max} received:{received}")]
     TooLong {
-        /// What came.
+        /// The received command.
         command: CommandNumber,
-        /// The most it may have.
+        /// The maximum length.
         max: u32,
         /// Length in the header.
         received: u32,
     },
-    /// Packets on meta have one size each.
+    /// A packet on the meta stream does not have its fixed size.
     #[error("Wrong packet size on meta (c: {number}, l: {length})", number = command.number())]
     WrongMetaSize {
-        /// What came.
+        /// The received command.
         command: Command,
         /// Length in the header.
         length: u32,
     },
-    /// The first packet of a handshake has another shape.
+    /// The `ConnectionFeatures` packet has the wrong length.
     #[error("expected ConnectionFeatures length: 72, received: {received}")]
     FeaturesLength {
         /// Length in the header.
         received: u32,
     },
-    /// No version both speak.
+    /// The nodes have no protocol version in common.
     #[error("incompatible DRBD dialects: I support {PROTOCOL_MIN}-{PROTOCOL_MAX}, peer supports {min}-{max}")]
     IncompatibleDialects {
         /// The peer's lowest.
@@ -83,42 +83,42 @@ pub enum WireError {
     /// A range that is empty, not whole sectors, too large, or beyond what 64 bits of bytes can name.
     #[error("{command}: bad range, sector {sector} +{bytes}")]
     BadRange {
-        /// What came.
+        /// The received command.
         command: Command,
         /// First sector.
         sector: u64,
         /// Length of the range in bytes.
         bytes: u64,
     },
-    /// A device larger than there are.
+    /// A device size exceeds DRBD's limit.
     #[error("{command}: a device of {sectors} sectors, at most {DEVICE_SECTORS_MAX} are possible")]
     BadSize {
-        /// What came.
+        /// The received command.
         command: Command,
-        /// How large it would be.
+        /// The stated size in sectors.
         sectors: u64,
     },
-    /// A field holds a number that means nothing.
+    /// A field has an unknown value.
     #[error("{command}: {field} has unknown value {value}")]
     UnknownValue {
-        /// What came.
+        /// The received command.
         command: Command,
         /// Which field.
         field: &'static str,
-        /// What it holds.
+        /// The received value.
         value: u32,
     },
-    /// Compressed blocks that make no sense.
+    /// A compressed payload is invalid or too large.
     #[error("{command}: the payload is not a valid LZ4 block, or is too large")]
     NotLz4 {
-        /// Of which packet.
+        /// The received command.
         command: Command,
     },
 }
 
 impl WireError {
-    /// Whether connecting again is pointless: the peer will say the same again. An administrator must look, the
-    /// connection becomes StandAlone. Everything else is a protocol error after which a new connection is tried.
+    /// Whether reconnecting would only repeat the error, so the connection goes StandAlone until an administrator acts.
+    /// After any other error the node reconnects.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(

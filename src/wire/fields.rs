@@ -67,8 +67,8 @@ impl Fields {
         std::mem::take(&mut self.rest)
     }
 
-    /// A name in a field of `count` bytes, ended by a zero, by the end of the field, or where a name must end. What no name
-    /// holds becomes `?`: the result equals none of ours and is safe to print.
+    /// Reads a name from a field of `count` bytes, up to a zero byte or the maximum name length. Unprintable bytes
+    /// become `?`, so the result is safe to print and matches no valid name.
     pub(super) fn name(&mut self, count: usize) -> Result<String, WireError> {
         let field = self.bytes(count)?;
         let name = field.iter().take(NAME_BYTES_MAX as usize - 1).take_while(|&&byte| byte != 0);

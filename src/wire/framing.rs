@@ -49,20 +49,20 @@ impl Features {
     pub const WSAME: Self = Self(4);
     /// `Zeroes` may be sent, and `Trim` means discard only.
     pub const WZEROES: Self = Self(8);
-    /// Ours alone: `Protocol` may carry a [`Word`](super::handshake::Word), and `Divergence` may be sent. The highest bit but
-    /// one, far from those that DRBD hands out from below; a node that does not know it does not offer it, and then it is not
-    /// agreed.
+    /// shimai only: `Protocol` may carry a split-brain resolution field ([`Word`](super::handshake::Word)), and
+    /// `Divergence` may be sent. The bit is far from DRBD's, which are allocated from the bottom. A node that does not
+    /// know it does not offer it, so it is not agreed.
     pub const WORDS: Self = Self(1 << 30);
-    /// Ours alone, and offered under a cluster manager only: `Introduction` follows `Protocol`.
+    /// shimai only, offered under the cluster manager: `Introduction` follows `Protocol`.
     pub const GRANTS: Self = Self(1 << 29);
-    /// Ours alone, and offered with `resync-compression` only: `PackedResyncDataReply` may be sent.
+    /// shimai only, offered with `resync-compression`: `PackedResyncDataReply` may be sent.
     pub const LZ4: Self = Self(1 << 28);
     /// Between two shimai nodes only: a node without a disk sends `Uuids` with the record of its last disk before each `State`,
     /// a node confirms the shrink that it has requested with `Sizes`, and a full resync may be deferred to the next connection.
     pub const LAST_DISK: Self = Self(1 << 27);
     /// shimai only, from version 100 on: disk records are exchanged, and differences can be repaired online.
     pub const REPAIR: Self = Self(1 << 26);
-    /// What we offer.
+    /// The features that shimai offers by default.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);
 
     /// Whether all of `other` are in `self`.
@@ -71,13 +71,13 @@ impl Features {
         self.0 & other.0 == other.0
     }
 
-    /// All of both.
+    /// The union of both sets.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// What both have.
+    /// The intersection of both sets.
     #[must_use]
     pub const fn common(self, other: Self) -> Self {
         Self(self.0 & other.0)

@@ -1,4 +1,4 @@
-//! What the two ends of a connection settle once: version and features, rules of the connection, sync parameters.
+//! The handshake packets: version and features, connection options, and sync parameters.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use super::error::WireError;
 use super::fields::Fields;
 use super::framing::{Features, PROTOCOL_MAX, PROTOCOL_MIN};
 
-/// The first packet of a handshake: what a node speaks.
+/// The first handshake packet: the protocol versions and features that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionFeatures {
     /// The oldest version.
@@ -21,10 +21,10 @@ pub struct ConnectionFeatures {
 }
 
 impl ConnectionFeatures {
-    /// What we speak.
+    /// The versions and features that shimai supports.
     pub const OURS: Self = Self { protocol_min: PROTOCOL_MIN, features: Features::OURS, protocol_max: PROTOCOL_MAX };
 
-    /// What two nodes speak with each other: the highest version of both, the features that both have.
+    /// Negotiates the highest common version and the common features. Fails if the version ranges do not overlap.
     pub fn agree(&self, peer: &Self) -> Result<(u32, Features), WireError> {
         let peer_max = if peer.protocol_max == 0 { peer.protocol_min } else { peer.protocol_max };
         if self.protocol_max < peer.protocol_min || self.protocol_min > peer_max {
@@ -92,14 +92,14 @@ impl fmt::Display for ReplicationProtocol {
     }
 }
 
-/// One row a policy: number, variant, keyword of the configuration.
+/// Defines `AfterSplitBrain` from rows of wire number, variant and configuration keyword.
 macro_rules! policies {
     ($($(#[$doc:meta])* $number:literal $variant:ident $keyword:literal;)+) => {
         /// What to do after a split brain: the value of `after-sb-0pri`, `-1pri` and `-2pri`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum AfterSplitBrain {
             $($(#[$doc])* $variant,)+
-            /// A number of the peer's that we have no word for.
+            /// A policy number from the peer that shimai does not know.
             Unknown(u32),
         }
 
@@ -132,7 +132,7 @@ macro_rules! policies {
 }
 
 policies! {
-    /// Refuse.
+    /// Do not resolve; disconnect.
     0 Disconnect "disconnect";
     /// The node that became primary last loses.
     1 DiscardYoungerPrimary "discard-younger-primary";
@@ -146,34 +146,34 @@ policies! {
     5 DiscardLocal "discard-local";
     /// The receiver of the packet loses.
     6 DiscardRemote "discard-remote";
-    /// The verdict for no primary, if it lets the primary win.
+    /// Apply `after-sb-0pri` only if the Primary wins by it.
     7 Consensus "consensus";
     /// The secondary loses.
     8 DiscardSecondary "discard-secondary";
     /// A losing primary is demoted by its helper.
     9 CallPriLost "call-pri-lost-after-sb";
-    /// The verdict for no primary, whatever it costs.
+    /// Apply `after-sb-0pri`, even if a Primary's data changes while in use.
     10 ViolentlyAs0p "violently-as0p";
 }
 
-/// What two of us say to each other about a split brain, besides what DRBD has a flag for. Only where [`Features::WORDS`] is
-/// agreed.
+/// The split-brain resolution field that two shimai nodes exchange in addition to DRBD's flags. Valid only if
+/// [`Features::WORDS`] is agreed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Word {
     /// The sender's operator has decided: for the sender's data, or with `discard_my_data` for the receiver's.
     Decided,
-    /// The receiver of `Decided` does its part, on a connection of its own.
+    /// The sender has received `Decided`, and applies the decision on a separate connection.
     Heard,
-    /// The sender is StandAlone since a split brain, and has heard no decision.
+    /// The sender has been StandAlone since a split brain, and has received no decision.
     Undecided,
-    /// The receiver of `Decided` is in use and keeps its data.
+    /// The sender has received `Decided`, but is in use and keeps its data.
     InUse,
 }
 
 impl Word {
     const ALL: [(u32, Self); 4] = [(1, Self::Decided), (2, Self::Heard), (3, Self::Undecided), (4, Self::InUse)];
 
-    /// The word with that number on the wire.
+    /// The value with that wire number, if known.
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|(known, _)| *known == number).map(|(_, word)| word)
@@ -191,12 +191,12 @@ impl Word {
     }
 }
 
-/// The rules of a connection; both ends must have the same.
+/// The connection options in a `Protocol` packet. Both ends must agree on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     /// When a write counts as replicated.
     pub protocol: ReplicationProtocol,
-    /// Split brain, nobody primary.
+    /// The split-brain policy with no Primary.
     pub after_sb_0pri: AfterSplitBrain,
     /// Split brain, one primary.
     pub after_sb_1pri: AfterSplitBrain,
@@ -204,9 +204,9 @@ pub struct Protocol {
     pub after_sb_2pri: AfterSplitBrain,
     /// The sender gives up its changes.
     pub discard_my_data: bool,
-    /// Decide, tell, do nothing.
+    /// Only determine and report the resync direction; change nothing.
     pub dry_run: bool,
-    /// About a split brain; counts only where it is agreed that there may be one.
+    /// The split-brain resolution field. Valid only if the feature `WORDS` is agreed.
     pub word: Option<Word>,
     /// Both nodes may be primary.
     pub allow_two_primaries: bool,
@@ -217,7 +217,7 @@ pub struct Protocol {
 impl Protocol {
     const DISCARD_MY_DATA: u32 = 1;
     const DRY_RUN: u32 = 2;
-    /// Where in the flags the word is.
+    /// The bit position of the split-brain resolution field in the flags.
     const WORD_SHIFT: u32 = 24;
     const WORD_MASK: u32 = 0xf;
 

@@ -1,4 +1,4 @@
-//! What a member of a cluster says of itself before any data: `model::member::Introduction` as bytes.
+//! The wire format of the cluster handshake, `model::member::Introduction`.
 
 use bytes::BufMut;
 
@@ -7,7 +7,7 @@ use super::error::WireError;
 use super::fields::Fields;
 use crate::model::member::{Charter, Incarnation, Introduction};
 
-/// Six numbers and two names, each name with zeros up to its full length.
+/// The packet length: six 64-bit numbers and two zero-padded names.
 pub(super) const BYTES: u32 = 6 * 8 + 2 * NAME_BYTES_MAX;
 
 pub(super) fn decode(fields: &mut Fields) -> Result<Introduction, WireError> {

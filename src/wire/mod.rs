@@ -1,15 +1,14 @@
-//! The replication link of DRBD 8.4, protocol 86 to 101, as pure formats.
+//! The wire formats of DRBD 8.4's replication protocol, versions 86 to 101, without I/O.
 //!
-//! A connection is two byte streams, *data* and *meta*. [`framing`] cuts a stream into packets and puts packets into
-//! bytes; [`packet`] says what a packet is; [`command`] is the one table of numbers, names and sizes. Payloads are
-//! [`bytes::Bytes`] and are never copied when they arrived in one piece; heads are values. [`bitmap_rle`] is the run
-//! length code of bitmaps and [`bitmap_transfer`] a whole bitmap as a sequence of packets. [`auth`] computes what the
-//! challenge-response and the data digests need.
+//! A connection is two byte streams, *data* and *meta*. [`framing`] splits a stream into packets and encodes headers;
+//! [`packet`] defines the packets; [`command`] is the table of numbers, names and sizes. Payloads are [`bytes::Bytes`],
+//! and are not copied if they arrived in one piece. [`bitmap_rle`] is the bitmap's run-length code, and
+//! [`bitmap_transfer`] sends a whole bitmap as packets. [`auth`] computes the authentication HMACs and data digests.
 //!
-//! Invariants: no byte sequence makes a decoder panic; a length is judged before anything is allocated for it; what a
-//! decoder accepts, the encoder writes back alike, except for pads, which are written as zeros.
+//! Invariants: no input makes a decoder panic; a length is validated before memory is allocated for it; re-encoding a
+//! decoded packet gives the same bytes, except that padding is zero.
 //!
-//! Not here: sockets, timeouts, and what a packet means in a given state (`replica`).
+//! Sockets and timeouts are handled elsewhere, and `replica` interprets the packets.
 
 pub mod auth;
 pub mod bitmap_rle;

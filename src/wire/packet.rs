@@ -1,7 +1,7 @@
-//! One packet of the replication link as a value, and its way to and from bytes.
+//! The packets of the replication link, with their encoding and decoding.
 //!
-//! The header is [`super::framing`]'s; here a command and a head become a [`Packet`] and back. A packet that the agreed
-//! version or features do not have is never encoded: see [`Packet::supported`].
+//! [`super::framing`] handles the header; this module converts a command and its body to and from a [`Packet`]. A
+//! packet that the agreed version or features lack is never encoded: see [`Packet::supported`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -26,22 +26,22 @@ pub use super::data::{
 pub use super::handshake::{AfterSplitBrain, ConnectionFeatures, Protocol, ReplicationProtocol, SyncParam, Word};
 pub use super::volume_facts::{Divergence, QueueLimits, Sizes, StateChange, UuidFlags, Uuids};
 
-/// Everything one node says to the other.
+/// A packet of the replication protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet {
     /// This stream is the meta stream.
     InitialMeta,
     /// This stream is the data stream.
     InitialData,
-    /// What the sender speaks.
+    /// The versions and features that the sender supports.
     ConnectionFeatures(ConnectionFeatures),
-    /// Random bytes to be signed.
+    /// A random authentication challenge.
     AuthChallenge(Bytes),
-    /// The signature.
+    /// The HMAC of the challenge.
     AuthResponse(Bytes),
-    /// Rules of the connection.
+    /// The sender's connection options.
     Protocol(Protocol),
-    /// New rules, valid for the sender's packets from here on.
+    /// New connection options, valid for the sender's packets from here on.
     ProtocolUpdate(Protocol),
     /// Speed and digests of resync and verify.
     SyncParam(SyncParam),
@@ -49,21 +49,21 @@ pub enum Packet {
     Sizes(Sizes),
     /// Generations of a volume's data.
     Uuids(Uuids),
-    /// What the sender did to a volume alone.
+    /// The changes that the sender made to a volume while disconnected.
     Divergence(Divergence),
     /// About a checkpoint of a volume.
     Checkpoint(CheckpointWord),
-    /// Who the sender is, and what it may do.
+    /// The cluster handshake: the sender's identity and grant.
     Introduction(Introduction),
     /// The sender's state.
     State(StateWord),
-    /// Asks to agree to a change of a volume.
+    /// Asks the peer to agree to a state change of a volume.
     StateChangeRequest(StateChange),
-    /// Asks to agree to a change of the connection.
+    /// Asks the peer to agree to a state change of the connection.
     ConnectionStateChangeRequest(StateChange),
-    /// 1 or more: agreed. 0 or less: why not.
+    /// The reply to `StateChangeRequest`: positive if agreed, otherwise the error code.
     StateChangeReply(i32),
-    /// 1 or more: agreed. 0 or less: why not.
+    /// The reply to `ConnectionStateChangeRequest`: positive if agreed, otherwise the error code.
     ConnectionStateChangeReply(i32),
     /// A resync begins; its id.
     SyncUuid(GenerationId),
@@ -73,19 +73,19 @@ pub enum Packet {
     Trim(Trim),
     /// A write of zeroes.
     Zeroes(Trim),
-    /// One block, again and again over a range.
+    /// A write of one block repeated over a range.
     WriteSame(Pattern),
     /// Blocks that were asked for by `DataRequest`.
     DataReply(ReadReply),
     /// Blocks for a resync.
     ResyncDataReply(ReadReply),
-    /// The same, [packed](ReadReply::packed). It is decoded as what it stands for.
+    /// A [compressed](ReadReply::packed) `ResyncDataReply`. The receiver decodes it to `ResyncDataReply`.
     PackedResyncDataReply(ReadReply),
-    /// The epoch ends.
+    /// Ends a write epoch.
     Barrier(BarrierId),
     /// The epoch is on stable storage.
     BarrierAck {
-        /// Which.
+        /// The barrier that ended the write epoch.
         barrier: BarrierId,
         /// How many writes it had.
         writes: u32,
@@ -96,36 +96,36 @@ pub enum Packet {
     DataRequest(BlockRequest),
     /// Reads for a resync.
     ResyncDataRequest(BlockRequest),
-    /// Reads for a resync; "all zero" is a good answer.
+    /// A resync read that may be answered with `ResyncDeallocated`.
     ThinResyncRequest(BlockRequest),
     /// Reads for a resync unless the digests are equal.
     ChecksumResyncRequest {
-        /// What.
+        /// The range to read.
         request: BlockRequest,
-        /// Of what the asker has.
+        /// The digest of the requester's data in that range.
         digest: Bytes,
     },
     /// The range is all zero: the answer to a thin request.
     ResyncDeallocated {
-        /// Where.
+        /// The first sector.
         sector: Sector,
-        /// How much.
+        /// The length in bytes.
         bytes: u32,
     },
-    /// The range was written here only.
+    /// The sender wrote this range without replicating it.
     OutOfSync {
-        /// Where.
+        /// The first sector.
         sector: Sector,
-        /// How much.
+        /// The length in bytes.
         bytes: u32,
     },
-    /// Words of the bitmap; none at the end of a transfer that ended with words.
+    /// Plain bitmap words. An empty packet ends a transfer whose last part was plain.
     Bitmap(Bytes),
     /// Runs of the bitmap, in the code of [`super::bitmap_rle`].
     CompressedBitmap(Bytes),
-    /// Are you there?
+    /// A keepalive request.
     Ping,
-    /// Yes.
+    /// The reply to `Ping`.
     PingAck,
     /// Write received.
     RecvAck(BlockAck),
@@ -133,7 +133,7 @@ pub enum Packet {
     WriteAck(BlockAck),
     /// Write on disk, the block is in sync.
     ResyncWriteAck(BlockAck),
-    /// Two primaries: the write lost.
+    /// Two Primaries: the write was superseded by a concurrent one.
     Superseded(BlockAck),
     /// Write failed.
     NegAck(BlockAck),
@@ -145,13 +145,13 @@ pub enum Packet {
     ResyncIsInSync(BlockAck),
     /// Request dropped; the source went Ahead.
     ResyncCancel(BlockAck),
-    /// Two primaries: send it again.
+    /// Two Primaries: the receiver must resend its write.
     RetryWrite(BlockAck),
-    /// Send me your digest.
+    /// Online verify: requests the digest of a range.
     OnlineVerifyRequest(BlockRequest),
-    /// My digest.
+    /// Online verify: the digest of the requested range.
     OnlineVerifyReply {
-        /// Of what.
+        /// The range that the digest covers.
         request: BlockRequest,
         /// The digest.
         digest: Bytes,
@@ -164,7 +164,7 @@ pub enum Packet {
     Ignored(u16),
 }
 
-/// What has been agreed, or announced by the sender, that decides how bytes are read.
+/// The parameters needed to decode a stream: agreed version and features, and the sender's digest size.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Dialect {
     pub(super) version: u32,
@@ -174,7 +174,7 @@ pub(super) struct Dialect {
 }
 
 impl Packet {
-    /// The acknowledgement that it is, if it is one of a block.
+    /// The block acknowledgement in this packet, if it is one.
     #[must_use]
     pub fn block_ack(&self) -> Option<&BlockAck> {
         match self {
@@ -254,7 +254,7 @@ impl Packet {
         })
     }
 
-    /// Whether a peer of that version and those features understands the packet. Whoever decides to send asks first;
+    /// Whether a peer with that version and those features understands the packet. Check this before sending;
     /// [`Packet::encode`] only asserts it.
     #[must_use]
     pub fn supported(&self, version: u32, features: Features) -> bool {
@@ -263,7 +263,7 @@ impl Packet {
         })
     }
 
-    /// The big part that goes out by itself, after what `encode` appended.
+    /// The bulk payload, if any. It is sent separately, after the bytes that `encode` appended.
     #[must_use]
     pub fn payload(&self) -> Option<&Bytes> {
         let payload = match self {
@@ -370,7 +370,7 @@ impl Packet {
         }
     }
 
-    /// The packet of a known command whose length has been judged; `head` is everything but the payload.
+    /// Decodes a packet whose length has been validated. `head` is the body without the payload.
     pub(super) fn decode(command: Command, dialect: Dialect, head: Bytes, payload: Bytes) -> Result<Self, WireError> {
         let fields = &mut Fields::new(command, head);
         let Dialect { version, features, .. } = dialect;

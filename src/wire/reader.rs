@@ -1,19 +1,19 @@
-//! Cuts one received stream into packets.
+//! Splits one received stream into packets.
 //!
-//! Received chunks are kept as they are, in a rope. A payload that lies within one chunk is a slice of it; only one that
-//! spans chunks is put together by a copy. A receiver that asks [`PacketReader::wants`] before each receive can
-//! place a payload in a buffer of its own, and then nothing is ever copied.
+//! Received chunks are queued unchanged. A payload within one chunk is returned as a slice; one that spans chunks is
+//! copied once. A receiver that calls [`PacketReader::wants`] before each receive can give each payload its own buffer,
+//! which avoids all copies.
 //!
 //! ```text
 //!   chunk | header | head | payload .... |  chunk | .... payload | header | head ...
 //!                           `-- sliced if it ends in the same chunk, else copied once
 //! ```
 //!
-//! Invariants: a header is judged (magic, stream, length) before its body is waited for, so what is buffered beyond one
-//! chunk never exceeds the longest legal packet; after an error the reader yields that error for ever.
+//! Invariants: a header is validated (magic, stream, length) before its body is awaited, so buffering beyond one chunk
+//! never exceeds the longest legal packet; after an error the reader always returns that error.
 //!
-//! The header changes in mid-stream. The reader therefore *holds back* after the packets that precede the change, until
-//! [`PacketReader::agree`]: bytes that the peer sent early wait in the rope.
+//! The header format changes during the handshake. After the last packet in the old format, the reader *holds back*: it
+//! queues further bytes unparsed until [`PacketReader::agree`].
 
 use std::collections::VecDeque;
 
@@ -39,7 +39,7 @@ pub struct Wants {
     pub payload_arrived: usize,
 }
 
-/// A header that has been judged.
+/// A validated header whose body has not been read yet.
 #[derive(Clone, Copy, Debug)]
 struct Announced {
     volume: VolumeNumber,
@@ -50,7 +50,7 @@ struct Announced {
     payload_bytes: usize,
 }
 
-/// What the reader knows of the peer's dialect.
+/// The reader's progress through version negotiation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Nothing has been read: the first packet may say which stream this is.
@@ -221,7 +221,7 @@ impl PacketReader {
         Ok(())
     }
 
-    /// What may come now, how long it may be, and how it divides into head and payload.
+    /// Validates a header's command and length for this stream and phase, and splits the length into head and payload.
     fn judge(&self, header: Header) -> Result<Announced, WireError> {
         let Header { volume, command: number, length } = header;
         let Some(command) = Command::from_number(number.0) else {

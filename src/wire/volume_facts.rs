@@ -1,4 +1,4 @@
-//! What the two ends tell each other about one volume: sizes, generations, state.
+//! The per-volume packets: sizes, generations and state changes.
 
 use bytes::BufMut;
 
@@ -12,7 +12,7 @@ use super::fields::Fields;
 /// Blocks of the largest device there is.
 const DEVICE_BLOCKS_MAX: u64 = DEVICE_SECTORS_MAX / BLOCK_SECTORS;
 
-/// How large a volume is and may become, and what its disk can take.
+/// A volume's current and possible sizes, and its disk's request limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
     /// Sectors of the backing device without metadata; 0 for a node without a disk.
@@ -72,14 +72,14 @@ fn device_sectors(fields: &mut Fields) -> Result<u64, WireError> {
     Ok(sectors)
 }
 
-/// What the sender's disk can take.
+/// The request limits and capabilities of the sender's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueLimits {
-    /// Bytes.
+    /// The physical block size in bytes.
     pub physical_block_size: u32,
-    /// Bytes.
+    /// The logical block size in bytes.
     pub logical_block_size: u32,
-    /// Bytes.
+    /// The alignment offset in bytes.
     pub alignment_offset: u32,
     /// Smallest good request, bytes.
     pub io_min: u32,
@@ -136,7 +136,7 @@ impl QueueLimits {
     }
 }
 
-/// What else a node says with its generations.
+/// The flags in a `Uuids` packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UuidFlags(pub u64);
 
@@ -161,7 +161,7 @@ impl UuidFlags {
         self.0 & other.0 == other.0
     }
 
-    /// Both.
+    /// The union of both sets of flags.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -173,13 +173,13 @@ impl UuidFlags {
 pub struct Uuids {
     /// The data's generation.
     pub current: GenerationId,
-    /// The generation the bitmap counts from.
+    /// The bitmap UUID: the generation since which the bitmap tracks changes.
     pub bitmap: GenerationId,
-    /// Older ones, youngest first.
+    /// Earlier generations, newest first.
     pub history: [GenerationId; 2],
     /// Set bits in the bitmap; an estimate.
     pub dirty_bits: u64,
-    /// What else there is to say.
+    /// The flags sent with the generations.
     pub flags: UuidFlags,
 }
 
@@ -189,7 +189,8 @@ impl Uuids {
             current: GenerationId(fields.u64()?),
             bitmap: GenerationId(fields.u64()?),
             history: [GenerationId(fields.u64()?), GenerationId(fields.u64()?)],
-            // A count that decides who changed more; a peer that has none of its own may say anything.
+            // Clamp rather than refuse: the count only decides which node changed more, and a peer without a count may
+            // send any value.
             dirty_bits: fields.u64()?.min(DEVICE_BLOCKS_MAX),
             flags: UuidFlags(fields.u64()?),
         })
@@ -205,20 +206,20 @@ impl Uuids {
     }
 }
 
-/// What the sender did to a volume without the receiver, for people. Only where
+/// A summary, for the operator, of the changes that the sender made to a volume while disconnected. Sent only if
 /// [`Features::WORDS`](super::framing::Features::WORDS) is agreed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Divergence {
-    /// When its generation began, seconds since 1970, if it knows.
+    /// When the sender's generation began, in Unix seconds, if known.
     pub since: Option<u64>,
-    /// Where it wrote, in order: the first block, and the one behind the last.
+    /// The half-open block ranges that the sender wrote, in order.
     pub ranges: Vec<(BlockIndex, BlockIndex)>,
     /// Ranges that are not listed.
     pub ranges_left: u64,
 }
 
 impl Divergence {
-    /// What people read at a glance.
+    /// The maximum number of listed ranges, small enough to read at a glance.
     pub const RANGES_MAX: usize = 10;
     pub(super) const BYTES_MIN: u32 = 16;
     pub(super) const BYTES_MAX: u32 = Self::BYTES_MIN + 16 * Self::RANGES_MAX as u32;
@@ -238,7 +239,7 @@ impl Divergence {
                 });
             }
             ranges.push((BlockIndex(first), BlockIndex(end)));
-            // What touches is one range.
+            // Adjacent ranges must have been merged.
             earliest = end + 1;
         }
         Ok(Self { since, ranges, ranges_left })
@@ -254,7 +255,7 @@ impl Divergence {
     }
 }
 
-/// A wish to change state: the fields under `mask` become those of `value`, in the *requester's* view.
+/// A requested state change: the fields under `mask` take the values of `value`, from the *requester's* point of view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateChange {
     /// All ones in every field that shall change.

@@ -1,4 +1,4 @@
-//! Stories of whole sessions: transcripts, hostile clients, and our client against our server on a model disk.
+//! Scenario tests of whole sessions: transcripts, hostile clients, and our client against our server on a model disk.
 
 mod client;
 mod negotiation;

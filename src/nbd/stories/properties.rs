@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What the owner of a session does with a disk in memory; replies go out last command first.
+/// A session served from an in-memory disk. Replies are sent in reverse order.
 struct Model {
     session: Session,
     disk: Vec<u8>,
@@ -85,7 +85,7 @@ fn in_range(offset: u64, bytes: u32) -> bool {
     bytes > 0 && offset + u64::from(bytes) <= MIB as u64
 }
 
-/// Sends `bytes` to the server in chunks of the given sizes, taken round and round, and the answers back likewise.
+/// Sends `bytes` to the server and its replies to the client, cycling through the chunk `sizes`.
 fn talk(
     client: &mut Client,
     model: &mut Model,
@@ -171,7 +171,7 @@ proptest! {
     }
 }
 
-/// Fragments that lead somewhere, so that random sessions reach all states.
+/// Generates mostly valid protocol fragments, so that random sessions reach all states.
 fn fragment() -> impl Strategy<Value = Vec<u8>> {
     let number = || prop_oneof![0..13u32, any::<u32>(), Just(u32::MAX)];
     prop_oneof![

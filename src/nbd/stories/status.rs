@@ -22,7 +22,7 @@ fn opened(headers: OptionKind, choices: &[&str]) -> Session {
     session
 }
 
-/// What is sent for a request where every context marks the third sector.
+/// The reply header bytes for a request, when every context marks the third sector.
 fn answer(session: &mut Session, request: &str) -> Bytes {
     let Command { slot, kind, .. } = command(&feed(session, hex(request)));
     let reply = match kind {
