@@ -118,7 +118,7 @@ impl Policies {
 
 impl AfterSplitBrain0 {
     fn source(self, own: &Tuple, peer: &Tuple, resolve: bool) -> Option<Side> {
-        // Bit 0 of the bitmap id tells who was Primary when the split happened.
+        // Bit 0 of the bitmap id shows which node was Primary when the split happened.
         let earlier = match (own.bitmap.primary_flag(), peer.bitmap.primary_flag()) {
             (true, false) => Some(Side::Own),
             (false, true) => Some(Side::Peer),

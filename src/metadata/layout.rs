@@ -1,17 +1,17 @@
-//! Where on a device the superblock, the activity log and the bitmap live.
+//! The positions of the superblock, the activity log and the bitmap on a device.
 //!
 //! ```text
 //! internal:  data ........ | bitmap | activity log | superblock | 0..7 sectors | end of device
 //! external:  superblock | activity log | bitmap ...... to the end of the area
 //! ```
 //!
-//! Everything follows from the size of the device that holds the metadata, the number of bitmap slots and the shape of
-//! the activity log; both DRBD and drbdmeta compute it anew each time and refuse a superblock that says otherwise.
+//! The layout depends only on the size of the metadata device, the number of bitmap slots and the activity log's
+//! striping. DRBD and drbdmeta recompute it each time, and refuse a superblock that disagrees.
 //!
 //! Invariants: all offsets are absolute bytes on the metadata device and multiples of 4096; the areas lie inside the
 //! device and do not overlap.
 //!
-//! Not here: the fields of the superblock, and how large the *data* device of external metadata is.
+//! The superblock's fields, and the size of the *data* device for external metadata, are handled elsewhere.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,14 +1,14 @@
-//! DRBD's on-disk metadata, versions v08 (DRBD 8.4) and v09 (DRBD 9), as pure formats: bytes and text in, values out.
+//! DRBD's on-disk metadata formats, v08 (DRBD 8.4) and v09 (DRBD 9), without I/O.
 //!
-//! A disk carries, besides data, one *superblock* ([`superblock`]), a ring of *activity records* ([`activity_record`])
-//! and one *bitmap* with a slot per peer ([`bitmap_page`]); [`layout`] says where. [`apply`] turns the activity log
-//! of a crash into bits, [`dump`] reads and writes the text of `drbdmeta dump-md`, [`probe`] tells whether a device
-//! looks as if it held something else.
+//! Besides data, a disk has one *superblock* ([`superblock`]), a ring of *activity records* ([`activity_record`]) and
+//! one *bitmap* with a slot per peer ([`bitmap_page`]); [`layout`] gives their positions. [`apply`] applies the
+//! activity log to the bitmap after a crash, [`dump`] reads and writes the text of `drbdmeta dump-md`, and [`probe`]
+//! detects other data on a device.
 //!
 //! Superblock and activity log are big-endian, the bitmap is little-endian. Only activity records have a checksum.
 //!
-//! Not here: reading and writing devices, which extents are hot while running (`activity_log`), counting bits
-//! (`bitmap`), what generation identifiers mean (`generation`).
+//! Other modules access devices, track hot extents (`activity_log`), count bits (`bitmap`) and interpret generation
+//! identifiers (`generation`).
 
 pub mod activity_record;
 pub mod apply;

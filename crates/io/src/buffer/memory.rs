@@ -1,7 +1,7 @@
 //! One block of memory: from the allocator, or mapped if it is large.
 //!
-//! Invariants: it is initialised (a mapped page becomes zeroes when it is touched), aligned to [`ALIGNMENT`], and given back
-//! the way it was taken, which its capacity tells.
+//! Invariants: the block is zero-initialised, aligned to [`ALIGNMENT`], and freed by the method that allocated it,
+//! which its capacity determines.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
