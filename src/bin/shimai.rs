@@ -1,5 +1,5 @@
-//! The command line. `shimai daemon …` is `shimaid …`: one file is enough to run both. Called as `drbdadm` or `drbdsetup` it
-//! answers as these do.
+//! The `shimai` command-line tool. `shimai daemon …` is the same as `shimaid …`, so one binary can run both. When
+//! invoked as `drbdadm` or `drbdsetup`, it emulates that tool.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use shimai::daemon;
 fn main() -> ExitCode {
     let mut words = std::env::args_os();
     let program = words.next();
-    // As a daemon it starts services through a link to itself.
+    // When running as the daemon, this program starts services through a link to itself.
     if program.as_ref().is_some_and(|program| Path::new(program).ends_with(daemon::IN_CGROUP)) {
         return daemon::run_in_cgroup(words);
     }

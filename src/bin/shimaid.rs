@@ -1,4 +1,5 @@
-//! The daemon. Under the names of tools that cluster agents call it answers as these do: it is what their links point to.
+//! The `shimaid` daemon. When invoked through a link named after a tool that cluster agents call, it emulates that
+//! tool.
 
 use std::path::Path;
 use std::process::ExitCode;

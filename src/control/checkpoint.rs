@@ -1,4 +1,4 @@
-//! What `checkpoint list` tells.
+//! The data that `checkpoint list` reports.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 pub struct CheckpointStatus {
     /// The NAME of `qemu:dirty-bitmap:NAME`.
     pub name: String,
-    /// Seconds since 1970.
+    /// The creation time, in seconds since 1970.
     pub made: u64,
-    /// What may have changed since, on all volumes.
+    /// The bytes that may have changed since the checkpoint, summed over all volumes.
     pub changed_bytes: u64,
-    /// Whether the peer is in sync and has it too.
+    /// Whether the peer is in sync and also has this checkpoint.
     pub is_on_peer: bool,
-    /// Where each volume can be read as it was then, as long as that is kept.
+    /// The exports that serve each volume as it was at the checkpoint, while those images are kept.
     pub images: Vec<String>,
 }

@@ -1,24 +1,24 @@
-//! Messages as lines: encode, and decode what anyone may have written.
+//! Encodes admin socket messages as JSON lines, and decodes lines from untrusted input.
 
 use super::message::{Options, Request, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// The longest line either side accepts. A status takes about a kilobyte a volume.
+/// The longest line that the CLI or the daemon accepts. A status takes about one kilobyte per volume.
 pub const LINE_BYTES_MAX: usize = 1 << 20;
-/// How deep a message may nest. The deepest of ours (a status) uses 8.
+/// The maximum JSON nesting depth of a message. The deepest real message, a status, has 8 levels.
 pub const DEPTH_MAX: usize = 32;
 /// The longest name of a resource, as in DRBD.
 const RESOURCE_NAME_BYTES_MAX: usize = 127;
 
-/// Why a line is no message.
+/// The reason why a line cannot be decoded as a message.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum DecodeError {
     /// Longer than [`LINE_BYTES_MAX`].
     #[error("a message of {bytes} bytes; at most {LINE_BYTES_MAX} are allowed")]
     TooLong {
-        /// Its length.
+        /// The length of the line.
         bytes: usize,
     },
     /// Nested deeper than [`DEPTH_MAX`].
@@ -27,32 +27,32 @@ pub enum DecodeError {
     /// Not JSON.
     #[error("not a JSON object: {reason}")]
     Syntax {
-        /// Where and what.
+        /// The JSON parser's error, with its position.
         reason: String,
     },
-    /// A field that must be there is not.
+    /// A required field is missing.
     #[error("field `{field}` is missing")]
     Missing {
-        /// Its name.
+        /// The name of the missing field.
         field: &'static str,
     },
-    /// A field nobody knows.
+    /// The message has an unknown field.
     #[error("unknown field `{field}`")]
     Unknown {
-        /// Its name.
+        /// The name of the unknown field.
         field: String,
     },
-    /// A field's value cannot be used.
+    /// A field has an invalid value.
     #[error("field `{field}`: {reason}")]
     Field {
-        /// Its name.
+        /// The name of the field.
         field: String,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         reason: String,
     },
 }
 
-/// The message as one line, with its line feed.
+/// Encodes a message as one JSON line, including the line feed.
 #[must_use]
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     let mut line = serde_json::to_vec(message).expect("messages have string keys and finite numbers");
@@ -60,7 +60,7 @@ pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     line
 }
 
-/// Reads a request; a line feed at the end does no harm.
+/// Decodes a request from one line. A trailing line feed is allowed.
 pub fn decode_request(line: &[u8]) -> Result<Request, DecodeError> {
     let mut fields = object(line)?;
     let request = Request {
@@ -76,7 +76,7 @@ pub fn decode_request(line: &[u8]) -> Result<Request, DecodeError> {
     }
 }
 
-/// Reads a response; a line feed at the end does no harm.
+/// Decodes a response from one line. A trailing line feed is allowed.
 pub fn decode_response(line: &[u8]) -> Result<Response, DecodeError> {
     let fields = object(line)?;
     let field = fields.keys().next().cloned().unwrap_or_default();
@@ -84,7 +84,7 @@ pub fn decode_response(line: &[u8]) -> Result<Response, DecodeError> {
         .map_err(|error| DecodeError::Field { field, reason: error.to_string() })
 }
 
-/// The outermost object, after the limits.
+/// Checks the length and depth limits, then parses the line as a JSON object.
 fn object(line: &[u8]) -> Result<Map<String, Value>, DecodeError> {
     if line.len() > LINE_BYTES_MAX {
         return Err(DecodeError::TooLong { bytes: line.len() });
@@ -95,7 +95,7 @@ fn object(line: &[u8]) -> Result<Map<String, Value>, DecodeError> {
     serde_json::from_slice(line).map_err(|error| DecodeError::Syntax { reason: error.to_string() })
 }
 
-/// How deep brackets nest outside strings, whether or not they match.
+/// Returns the maximum nesting depth of brackets outside strings. The brackets need not match.
 fn depth(line: &[u8]) -> usize {
     let (mut depth, mut deepest, mut in_string, mut escaped) = (0_usize, 0, false, false);
     for &byte in line {
@@ -114,7 +114,7 @@ fn depth(line: &[u8]) -> usize {
     deepest
 }
 
-/// Removes a field and reads it; `None` where it is absent or null.
+/// Removes a field from the object and deserializes it. Returns `None` if it is absent or null.
 fn take<T: DeserializeOwned>(fields: &mut Map<String, Value>, field: &str) -> Result<Option<T>, DecodeError> {
     match fields.remove(field) {
         None => Ok(None),
@@ -123,7 +123,8 @@ fn take<T: DeserializeOwned>(fields: &mut Map<String, Value>, field: &str) -> Re
     }
 }
 
-/// Names go into log lines, paths and environments of handlers, so they are held to what those can carry.
+/// Validates a resource name. Names appear in log lines, paths and handler environments, so they must be safe in all
+/// three.
 fn resource_name(name: String) -> Result<String, DecodeError> {
     let fault = match name.as_str() {
         "" => Some("empty".to_owned()),
@@ -139,7 +140,7 @@ fn resource_name(name: String) -> Result<String, DecodeError> {
     }
 }
 
-/// Reads the options; on failure names the first one that cannot be read alone.
+/// Deserializes the options. On failure, the error names the first option that is invalid on its own.
 fn options(value: Value) -> Result<Options, DecodeError> {
     let Value::Object(fields) = value else {
         return Err(DecodeError::Field { field: "options".into(), reason: "not an object".into() });

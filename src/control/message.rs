@@ -1,4 +1,4 @@
-//! Requests of an operator and answers to them.
+//! The requests that the CLI sends to the daemon, and the daemon's responses.
 
 use super::names::{self, Named};
 use super::refusal::{ConfigurationRefusal, StateRefusal};
@@ -7,10 +7,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// One row a verb: variant, name as typed. Gives the enum, its names and serde by name.
+/// Defines the `Verb` enum and its names from one row per verb: the variant, then the name on the command line.
 macro_rules! verbs {
     ($($(#[$doc:meta])* $variant:ident $name:literal,)+) => {
-        /// What the operator asks for, named as typed.
+        /// The operation that a request asks for, named as on the command line.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Verb { $($(#[$doc])* $variant,)+ }
 
@@ -28,45 +28,45 @@ macro_rules! verbs {
 }
 
 verbs! {
-    /// Configure, attach and connect.
+    /// Configures the resource, attaches its disks and connects to the peer.
     Up "up",
-    /// Disconnect, detach and forget.
+    /// Disconnects, detaches and removes the resource from the daemon.
     Down "down",
-    /// Take the backing disk into use.
+    /// Attaches the backing disk.
     Attach "attach",
-    /// Let the backing disk go.
+    /// Detaches the backing disk.
     Detach "detach",
-    /// Look for the peer.
+    /// Starts connecting to the peer.
     Connect "connect",
-    /// Leave the peer.
+    /// Disconnects from the peer.
     Disconnect "disconnect",
-    /// May write from now on.
+    /// Promotes this node to Primary, which allows writes.
     Primary "primary",
-    /// May not write any more.
+    /// Demotes this node to Secondary, which forbids writes.
     Secondary "secondary",
-    /// Our data is worth nothing: full sync from the peer.
+    /// Discards the local data and starts a full resync from the peer.
     Invalidate "invalidate",
-    /// The peer's data is worth nothing: full sync to it.
+    /// Discards the peer's data and starts a full resync to the peer.
     InvalidateRemote "invalidate-remote",
-    /// Our data is older than another copy.
+    /// Marks the local data as Outdated: another copy is newer.
     Outdate "outdate",
-    /// Hold the resync.
+    /// Pauses the resync.
     PauseSync "pause-sync",
-    /// Let the resync go on.
+    /// Resumes the resync.
     ResumeSync "resume-sync",
-    /// Hold the application's requests.
+    /// Suspends application I/O.
     SuspendIo "suspend-io",
-    /// Let the application's requests go on.
+    /// Resumes application I/O.
     ResumeIo "resume-io",
-    /// Begin a new data generation.
+    /// Starts a new data generation.
     NewCurrentUuid "new-current-uuid",
-    /// Begin an online verify.
+    /// Starts an online verify.
     Verify "verify",
-    /// Take a changed size of the backing disks into use.
+    /// Resizes the volume after the size of the backing disks has changed.
     Resize "resize",
     /// Wait until connected.
     WaitConnect "wait-connect",
-    /// Wait until connected and both disks are current.
+    /// Waits until the peer is connected and both disks are UpToDate.
     WaitSync "wait-sync",
     /// Print `Local/Peer` roles.
     Role "role",
@@ -74,55 +74,55 @@ verbs! {
     CState "cstate",
     /// Print `Local/Peer` disk states.
     DState "dstate",
-    /// The whole state as values.
+    /// Returns the full state as structured data.
     Status "status",
     /// Generation identifiers with an explanation.
     ShowGi "show-gi",
     /// Generation identifiers on one line.
     GetGi "get-gi",
-    /// What `adjust` would do, as commands.
+    /// Prints the commands that `adjust` would run.
     AdjustPlan "adjust-plan",
-    /// Bring what runs in line with the configuration.
+    /// Changes the running resources to match the configuration.
     Adjust "adjust",
-    /// Change options of disks until the next `adjust`.
+    /// Changes disk options until the next `adjust`.
     DiskOptions "disk-options",
-    /// The same of connections.
+    /// Changes connection options until the next `adjust`.
     NetOptions "net-options",
-    /// The same of the resource.
+    /// Changes resource options until the next `adjust`.
     ResourceOptions "resource-options",
-    /// The same of what goes on between a disk and its peer's.
+    /// Changes peer-device options (replication between a disk and the peer's disk) until the next `adjust`.
     PeerDeviceOptions "peer-device-options",
-    /// What is typed for the cluster manager.
+    /// Passes a command line to the cluster manager.
     Cluster "cluster",
-    /// What an agent of the cluster manager asks by the tools that it knows.
+    /// Handles a query that a resource agent made through one of the emulated cluster tools.
     AgentTool "agent-tool",
-    /// What state a resource is in, why, and which command helps.
+    /// Explains a resource's state, its cause, and the command to run next.
     Why "why",
-    /// State changes as they happen, one line each.
+    /// Streams state changes, one line each.
     Events "events",
-    /// What there is of a split brain, on each side, and what is kept.
+    /// Shows each node's changes in a split brain, and any undo snapshot.
     SplitBrainShow "split-brain-show",
-    /// Export what this node had before it lost, or end that.
+    /// Exports the undo snapshot, which is this node's data before it was discarded, or stops that export.
     SplitBrainUndo "split-brain-undo",
-    /// Throw away what is kept.
+    /// Deletes the undo snapshot.
     SplitBrainForget "split-brain-forget",
-    /// One node's writes are kept, the other's are given up.
+    /// Resolves a split brain by keeping one node's writes and discarding the other's.
     SplitBrainResolve "split-brain-resolve",
-    /// Mark what changes from now on, and export the volumes as they are now.
+    /// Creates a checkpoint: tracks changes from now on, and exports the volumes as they are now.
     CheckpointCreate "checkpoint-create",
-    /// Which there are.
+    /// Lists the checkpoints.
     CheckpointList "checkpoint-list",
-    /// End those exports.
+    /// Stops exporting a checkpoint's images.
     CheckpointRelease "checkpoint-release",
-    /// Mark no more.
+    /// Deletes a checkpoint, which stops its change tracking.
     CheckpointForget "checkpoint-forget",
-    /// All that monitoring wants to know, as JSON.
+    /// Returns the full monitoring report as JSON.
     Report "report",
-    /// A whole drill has passed just now.
+    /// Records that a complete drill has just passed.
     DrillPassed "drill-passed",
     /// The daemon's version.
     Version "version",
-    /// Bring everything down and end the daemon.
+    /// Brings all resources down and stops the daemon.
     Shutdown "shutdown",
 }
 
@@ -139,13 +139,13 @@ impl Named for Verb {
 }
 
 impl Verb {
-    /// Whether the verb waits for something that has no bound of its own, so that a caller must not add one.
+    /// Whether the verb may wait indefinitely, so the caller must not apply a timeout of its own.
     #[must_use]
     pub const fn waits(self) -> bool {
         matches!(self, Self::WaitConnect | Self::WaitSync | Self::Events)
     }
 
-    /// Whether the verb is there for what it prints: nothing changes by it, and nobody waits for its end.
+    /// Whether the verb is read-only: it is run only for its output, so nothing depends on its completion.
     #[must_use]
     pub const fn only_looks(self) -> bool {
         matches!(
@@ -185,35 +185,36 @@ impl<'de> Deserialize<'de> for Verb {
     }
 }
 
-/// One line from the CLI to the daemon.
+/// A request from the CLI to the daemon, sent as one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
-    /// Chosen by the asker; appears in the daemon's log.
+    /// An identifier chosen by the client, which appears in the daemon's log.
     #[serde(default)]
     pub id: u64,
-    /// What to do.
+    /// The operation to perform.
     pub verb: Verb,
-    /// To which resource; all of them where the verb allows it.
+    /// The target resource. `None` means all resources, if the verb allows that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
-    /// To which volume; all of the resource's if absent.
+    /// The target volume. `None` means all volumes of the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<u16>,
-    /// How.
+    /// The options for the verb.
     #[serde(default, skip_serializing_if = "Options::is_default")]
     pub options: Options,
 }
 
 impl Request {
-    /// A request without options for one resource, or for none.
+    /// Creates a request with default options, optionally for one resource.
     #[must_use]
     pub fn new(verb: Verb, resource: Option<&str>) -> Self {
         Self { id: 0, verb, resource: resource.map(str::to_owned), volume: None, options: Options::default() }
     }
 }
 
-/// The options of all verbs; a verb ignores none silently: the daemon refuses one that the verb does not know.
+/// The options of all verbs. The daemon refuses an option that does not apply to the request's verb, instead of
+/// ignoring it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
@@ -224,10 +225,10 @@ pub struct Options {
     /// `connect`: in a split brain, take the peer's data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub discard_my_data: bool,
-    /// `connect`, `split-brain-resolve`: what this node loses need not be kept.
+    /// `connect`, `split-brain-resolve`: do not save this node's discarded data in an undo snapshot.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_undo: bool,
-    /// `split-brain-show`: all ranges.
+    /// `split-brain-show`: list all changed ranges.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub all: bool,
     /// `split-brain-show`, `checkpoint-create`, `checkpoint-list`, `events`: as JSON.
@@ -236,10 +237,11 @@ pub struct Options {
     /// `split-brain-undo`: end the export.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stop: bool,
-    /// `split-brain-resolve`: whose writes are kept.
+    /// `split-brain-resolve`: the node whose writes are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
-    /// `checkpoint-release`, `checkpoint-forget`: which; `checkpoint-create`: export only what has changed since this one.
+    /// `checkpoint-release`, `checkpoint-forget`: the checkpoint to act on. `checkpoint-create`: export only the blocks
+    /// changed since this checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
     /// `new-current-uuid`: declare both disks equal.
@@ -251,13 +253,13 @@ pub struct Options {
     /// `resize`: grow without the peer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub assume_peer_has_space: bool,
-    /// `resize`: the size that is wanted, sectors; the configured one, or as large as both disks allow, if absent.
+    /// `resize`: the new size in sectors. Defaults to the configured size, or else the largest that both disks allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size_sectors: Option<u64>,
-    /// `verify`: the first sector; where the last verify stopped if absent.
+    /// `verify`: the first sector. Defaults to where the last verify stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_sector: Option<u64>,
-    /// `verify`: the sector behind the last; the end of the volume if absent.
+    /// `verify`: the end sector, exclusive. Defaults to the end of the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_sector: Option<u64>,
     /// `events`: end after the initial dump.
@@ -269,37 +271,40 @@ pub struct Options {
     /// `events`: each line begins with the time.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub timestamps: bool,
-    /// `events`: a change tells everything, not only what has changed.
+    /// `events`: print all fields on a change, not only the changed ones.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
-    /// `events`: a change tells what was there before, too.
+    /// `events`: also print the previous value on a change.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub diff: bool,
-    /// `wait-connect`, `wait-sync`: also while nobody looks for the peer.
+    /// `wait-connect`, `wait-sync`: keep waiting even while the connection is StandAlone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub wait_after_sb: bool,
-    /// How long the asker wants to wait; then the daemon gives up, and says for what it waited.
+    /// The request's timeout. When it expires, the daemon gives up and reports what it was waiting for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
-    /// `adjust`: run what ran before, if the peers are not back after so many seconds.
+    /// `adjust`: restore the previous configuration if the peers have not reconnected after this many seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial_seconds: Option<u32>,
-    /// `adjust`, `adjust-plan`: on all nodes of the resource, each with its daemon's own file, or on none.
+    /// `adjust`, `adjust-plan`: adjust either all nodes of the resource or none. Each daemon uses its own configuration
+    /// file.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub all_nodes: bool,
-    /// `disk-options` and its like: options by name, with values as in a file.
+    /// `disk-options` and the other `*-options` verbs: option names and values, in configuration file syntax.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub set: BTreeMap<String, String>,
-    /// `disk-options` and its like: what is not in `set` gets its default.
+    /// `disk-options` and the other `*-options` verbs: reset every option that is not in `set` to its default.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub defaults: bool,
-    /// `status`: the cluster first, as text, if the node belongs to one; what is no resource may be a service there.
+    /// `status`: if the node is a cluster member, print the cluster status first, as text. A name that is not a
+    /// resource may then name a cluster service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_cluster: bool,
-    /// `cluster`: what was typed, word by word; `agent-tool`: a question as JSON.
+    /// `cluster`: the command-line arguments. `agent-tool`: a query as JSON.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub words: Vec<String>,
-    /// `up`, `adjust`, `adjust-plan`, `disk-options` and its like: read this file instead of the daemon's own.
+    /// `up`, `adjust`, `adjust-plan` and the `*-options` verbs: read this configuration file instead of the daemon's
+    /// own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<String>,
 }
@@ -310,52 +315,52 @@ impl Options {
     }
 }
 
-/// One line from the daemon to the CLI.
+/// One line of the daemon's reply to the CLI.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Response {
-    /// The request was carried out. Ends the answer.
+    /// The request succeeded. This is the last line of the reply.
     Done {
-        /// What there is to say about it; usually nothing.
+        /// An optional message for the user, usually absent.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sentence: Option<String>,
     },
-    /// It takes a while; where it stands.
+    /// A progress update for a long-running request.
     Progress {
-        /// What is being done or waited for.
+        /// What the daemon is doing or waiting for.
         sentence: String,
-        /// How much of it is done, 0 to 100.
+        /// The completed percentage, 0 to 100.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         percent: Option<f64>,
-        /// How fast it goes.
+        /// The current rate.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rate_bytes_per_s: Option<u64>,
-        /// How long it will take at that rate.
+        /// The estimated remaining time at the current rate.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seconds_left: Option<u64>,
     },
-    /// DRBD's rules do not allow it. Ends the answer.
+    /// DRBD's state rules forbid the request. This is the last line of the reply.
     Refused {
         /// DRBD's number for the reason, negative.
         code: i32,
-        /// What the command exits with.
+        /// The exit code of the command.
         exit: i32,
-        /// The reason in words.
+        /// The reason, as a message for the user.
         sentence: String,
-        /// The command that helps, without the program's name.
+        /// The suggested next command, without the program name.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         next: Option<String>,
     },
-    /// It was tried, or could not be. Ends the answer.
+    /// The request failed or could not be attempted. This is the last line of the reply.
     Failed {
         /// DRBD's number for the reason (above 100), where it has one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         code: Option<i32>,
-        /// What the command exits with.
+        /// The exit code of the command.
         exit: i32,
         /// What failed, with its cause.
         sentence: String,
-        /// The command that helps, without the program's name.
+        /// The suggested next command, without the program name.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         next: Option<String>,
     },
@@ -366,7 +371,7 @@ pub enum Response {
 }
 
 impl Response {
-    /// Done, with nothing to say.
+    /// Returns `Done` without a message.
     #[must_use]
     pub const fn done() -> Self {
         Self::Done { sentence: None }
@@ -378,7 +383,7 @@ impl Response {
         Self::refused_because(refusal, refusal.text(), next)
     }
 
-    /// A refused state change with a sentence that knows more than DRBD's text.
+    /// Returns a refused state change with a message that is more specific than DRBD's text.
     #[must_use]
     pub fn refused_because(refusal: StateRefusal, sentence: impl Into<String>, next: Option<String>) -> Self {
         Self::Refused { code: refusal.number(), exit: refusal.exit_code(), sentence: sentence.into(), next }
@@ -390,7 +395,7 @@ impl Response {
         Self::Failed { code: Some(refusal.number()), exit: refusal.exit_code(), sentence: sentence.into(), next }
     }
 
-    /// What a failed answer has to say, as DRBD's tools say it; `None` for any other line.
+    /// Formats a `Refused` or `Failed` response as DRBD's tools would print it. Returns `None` for other responses.
     #[must_use]
     pub fn complaint(&self) -> Option<String> {
         match self {
@@ -401,7 +406,7 @@ impl Response {
         }
     }
 
-    /// The same failure, its sentence beginning with whom it is about.
+    /// Prefixes the message of a `Refused` or `Failed` response with `name`. Other responses are unchanged.
     #[must_use]
     pub fn about(mut self, name: &str) -> Self {
         if let Self::Refused { sentence, .. } | Self::Failed { sentence, .. } = &mut self {
@@ -410,7 +415,7 @@ impl Response {
         self
     }
 
-    /// Whether this line is the last of an answer.
+    /// Whether this response is the last line of a reply.
     #[must_use]
     pub const fn ends_answer(&self) -> bool {
         matches!(self, Self::Done { .. } | Self::Refused { .. } | Self::Failed { .. })

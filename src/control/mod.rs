@@ -1,15 +1,15 @@
-//! What `shimai` and `shimaid` say to each other over the admin socket: one JSON object a line.
+//! The admin socket protocol between `shimai` and `shimaid`: one JSON object per line.
 //!
-//! A connection carries requests one after another. Each [`Request`] is answered by any number of
-//! [`Response::Progress`], [`Response::Status`] and [`Response::Text`] lines and ended by exactly one
-//! [`Response::Done`], [`Response::Refused`] or [`Response::Failed`]. What a resource looks like is the value
-//! [`ResourceStatus`](status::ResourceStatus); `status`, `--json`, `/proc/drbd` and `events2` are renderings of it, so
-//! they cannot disagree.
+//! A connection carries requests one after another. The reply to each [`Request`] is any number of
+//! [`Response::Progress`], [`Response::Status`] and [`Response::Text`] lines, followed by exactly one
+//! [`Response::Done`], [`Response::Refused`] or [`Response::Failed`]. [`ResourceStatus`](status::ResourceStatus) holds
+//! a resource's state. `status`, `--json`, `/proc/drbd` and `events2` are all rendered from it, so they cannot
+//! disagree.
 //!
-//! Invariants: decoding never panics, reads at most [`LINE_BYTES_MAX`] bytes, nests at most [`DEPTH_MAX`] deep, and
-//! an error names the field it is about. DRBD's numbers, texts and exit codes stand in one table ([`refusal`]).
+//! Invariants: decoding never panics, reads at most [`LINE_BYTES_MAX`] bytes and nests at most [`DEPTH_MAX`] deep. An
+//! error names the affected field. DRBD's error numbers, texts and exit codes are in one table ([`refusal`]).
 //!
-//! Not here: the socket (`cli::client`, `daemon`), the decision whether a request may be carried out (`replica`).
+//! The socket is in `cli::client` and `daemon`. `replica` decides whether a request is allowed.
 
 pub mod checkpoint;
 mod line;

@@ -1,14 +1,14 @@
-//! States and verbs travel as their names; this is how serde is told so.
+//! Serializes states and verbs as their names.
 //!
-//! Used as `#[serde(with = "names")]`. The model stays free of serde.
+//! Use it as `#[serde(with = "names")]`. This keeps serde out of the `model` crate.
 
 use crate::model::state::{ConnectionState, DiskState, Role};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
 
-/// A value out of a short list, each with a name of its own.
+/// An enum whose values each have a unique name.
 pub(super) trait Named: Copy + 'static {
-    /// What the value is, for messages.
+    /// The name of the type, for error messages.
     const WHAT: &'static str;
 
     /// Every value.
@@ -36,12 +36,12 @@ named_states! {
     ConnectionState "connection state";
 }
 
-/// Writes the name.
+/// Serializes a value as its name.
 pub(super) fn serialize<T: Named, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(value.name())
 }
 
-/// Reads a name; exact spelling.
+/// Deserializes a value from its name, which must match exactly.
 pub(super) fn deserialize<'de, T: Named, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     let name = String::deserialize(deserializer)?;
     T::all()

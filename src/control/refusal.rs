@@ -1,16 +1,16 @@
-//! DRBD's reasons for saying no: number, symbol, text and the exit code of the command.
+//! DRBD's error codes, each with its number, symbol, text and command exit code.
 //!
-//! State changes are refused with a negative number ("State change failed: (N) text"), configuration steps with one
-//! above 100 ("Failure: (N) text"). Scripts look at the numbers, people at the texts.
+//! A refused state change has a negative number ("State change failed: (N) text"). A failed configuration step has a
+//! number above 100 ("Failure: (N) text"). Scripts use the numbers, and people read the texts.
 
 use std::fmt;
 
 /// The exit code of a command whose configuration step failed.
 pub const EXIT_FAILURE: i32 = 10;
-/// The exit code of a command whose state change was refused, where the reason has none of its own.
+/// The default exit code of a command whose state change was refused. A few reasons have their own.
 pub const EXIT_REFUSED: i32 = 11;
 
-/// One row a reason: number, variant, symbol, text.
+/// Defines an error enum from one row per reason: number, variant, symbol, text.
 macro_rules! refusals {
     ($(#[$doc:meta])* $type:ident { $($(#[$row:meta])* $number:literal $variant:ident $symbol:literal $text:literal,)+ }) => {
         $(#[$doc])*
@@ -39,7 +39,7 @@ macro_rules! refusals {
                 match self { $(Self::$variant => $symbol,)+ }
             }
 
-            /// The reason in words.
+            /// The message for this reason.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self { $(Self::$variant => $text,)+ }
@@ -75,7 +75,7 @@ refusals! {
 }
 
 impl StateRefusal {
-    /// What the command exits with.
+    /// The exit code of a command that is refused for this reason.
     #[must_use]
     pub const fn exit_code(self) -> i32 {
         match self {
@@ -86,7 +86,7 @@ impl StateRefusal {
         }
     }
 
-    /// Whether the same request may well succeed a moment later, so that the asker should try again.
+    /// Whether the same request may succeed shortly, so the client should retry.
     #[must_use]
     pub const fn is_transient(self) -> bool {
         matches!(self, Self::InTransientState | Self::ConcurrentStateChange)
@@ -164,7 +164,7 @@ refusals! {
 }
 
 impl ConfigurationRefusal {
-    /// What the command exits with.
+    /// The exit code of a command that fails for this reason.
     #[must_use]
     pub const fn exit_code(self) -> i32 {
         EXIT_FAILURE

@@ -1,80 +1,81 @@
-//! What there is of a split brain: how far each side went on alone, and what is kept of what was lost. As text and as JSON.
+//! The split-brain report, as text and JSON: what each node changed while disconnected, and the undo snapshot of
+//! discarded data.
 
 use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 
 use crate::model::state::ConnectionState;
 
-/// A resource.
+/// The split-brain report for one resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SplitBrainReport {
-    /// Its name.
+    /// The resource name.
     pub name: String,
-    /// This node.
+    /// The name of this node.
     pub node_name: String,
-    /// The other one.
+    /// The name of the peer.
     pub peer_name: Option<String>,
     /// DRBD's name of the connection's state.
     pub connection: String,
-    /// Its volumes.
+    /// The report for each volume.
     pub volumes: Vec<SplitBrainVolume>,
 }
 
-/// A volume.
+/// The split-brain report for one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SplitBrainVolume {
-    /// Its number.
+    /// The volume number.
     pub number: u16,
-    /// The last handshake found a split brain that nothing has solved since.
+    /// Whether the last handshake detected a split brain that is still unresolved.
     pub is_split: bool,
-    /// What this node changed without the other; `None` without a disk.
+    /// The changes that this node made without the peer. `None` if no disk is attached.
     pub ours: Option<Divergence>,
-    /// The same of the other, as it said last; `None` if it said nothing since the daemon began.
+    /// The peer's changes, as it last reported them. `None` if it has reported none since this daemon started.
     pub theirs: Option<Divergence>,
-    /// What is kept of writes of this node that were discarded.
+    /// The undo snapshot that holds this node's discarded writes, if any.
     pub kept: Option<KeptState>,
 }
 
-/// How far one side went on alone.
+/// The changes that one node made while it was disconnected from its peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Divergence {
-    /// Its data generation.
+    /// The node's data generation.
     pub generation: String,
-    /// When that began, seconds since 1970, if that is known.
+    /// When the node started to diverge, in seconds since 1970, if known.
     pub since: Option<u64>,
-    /// Bytes that it changed, in blocks of 4 KiB.
+    /// The number of changed bytes, at a granularity of 4 KiB.
     pub bytes: u64,
-    /// Where: first byte and number of bytes. Of the other node at most ten, and none if it runs DRBD.
+    /// The changed ranges, as byte offset and length. For the peer there are at most ten, and none if it runs DRBD.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ranges: Vec<(u64, u64)>,
-    /// Ranges that are not listed.
+    /// The number of changed ranges omitted from `ranges`.
     #[serde(default)]
     pub ranges_left: u64,
 }
 
-/// A snapshot.
+/// The status of an undo snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptState {
-    /// Its number.
+    /// The snapshot number.
     pub number: u64,
-    /// It is complete: what it was made for has begun.
+    /// Whether the snapshot is complete, so the overwrite that it protects against has started.
     pub is_whole: bool,
-    /// Whose data took the place of ours.
+    /// The peer whose data replaced this node's data.
     pub peer: String,
-    /// When it was made, seconds since 1970.
+    /// The creation time, in seconds since 1970.
     pub made: u64,
-    /// Until when it is kept, seconds since 1970.
+    /// The expiry time, in seconds since 1970.
     pub until: u64,
-    /// Bytes that this node had changed then.
+    /// The bytes that this node had changed when the snapshot was made.
     pub lost_bytes: u64,
-    /// Bytes that its store holds.
+    /// The bytes saved in the snapshot store.
     pub saved_bytes: u64,
-    /// Where NBD clients find the image; empty if it is not exported.
+    /// The NBD addresses of the snapshot's image. Empty if it is not exported.
     #[serde(default)]
     pub exports: Vec<String>,
 }
 
-/// A number of bytes in the largest unit that leaves a whole number or two digits behind the point.
+/// Formats a byte count in the largest binary unit that fits, as a whole number or with two decimals.
 #[must_use]
 pub fn size(bytes: u64) -> String {
     let units = [(1u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
@@ -90,7 +91,7 @@ fn since(when: Option<u64>, date: fn(u64) -> String) -> String {
 }
 
 impl SplitBrainReport {
-    /// For people; `date` writes seconds since 1970.
+    /// Renders the report as text. `date` formats a time given in seconds since 1970.
     #[must_use]
     pub fn text(&self, date: fn(u64) -> String) -> String {
         let mut out = String::new();
@@ -104,7 +105,7 @@ impl SplitBrainReport {
 }
 
 impl Divergence {
-    /// Where; `elsewhere` says how to see the rest.
+    /// Writes one line per changed range. `elsewhere` explains how to see the omitted ranges.
     fn write_ranges(&self, elsewhere: &str, line: &mut impl FnMut(String)) {
         for (start, bytes) in &self.ranges {
             line(format!("    {start} +{bytes} ({})", size(*bytes)));
@@ -122,7 +123,7 @@ impl SplitBrainVolume {
         let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all");
         line(format!("{name}/{}: {what}; {connection}", self.number));
         if let Some(ours) = &self.ours {
-            // Blocks of a resync that runs, or that a verify has found.
+            // While connected, the marked blocks belong to a running resync or were found by a verify.
             let is_difference = ConnectionState::ALL.iter().any(|it| it.name() == connection && it.is_connected());
             let fact = match ours.bytes {
                 bytes if is_difference => format!("{node_name} and {peer} differ in {}", size(bytes)),

@@ -1,9 +1,9 @@
-//! What a resource looks like from outside, and its renderings.
+//! The externally visible status of a resource, and its renderings.
 //!
-//! The value is what the daemon sends and what checkers look at; `text`, `json`, `proc_drbd`, `shell` and `events` are for people
-//! and for scripts that already read DRBD's.
+//! The daemon sends the structured value, and checkers inspect it. `text`, `json`, `proc_drbd`, `shell` and `events`
+//! render it for people and for scripts that already parse DRBD's output.
 //!
-//! Sizes are in KiB except `size_sectors`, counters count since the resource came up.
+//! Sizes are in KiB, except `size_sectors`. Counters start when the resource comes up.
 
 mod daemon_info;
 pub mod events;
@@ -26,48 +26,48 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
-/// A resource with all it has.
+/// The status of a resource, including its volumes and peers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResourceStatus {
-    /// As in the configuration.
+    /// The resource name from the configuration.
     pub name: String,
     /// The host name of this node.
     pub node_name: String,
-    /// This node in the resource.
+    /// This node's id in the resource.
     pub node_id: u8,
-    /// Who may write.
+    /// This node's role.
     #[serde(with = "names")]
     pub role: Role,
-    /// Whether the cluster's grants say who is Primary.
+    /// Whether the cluster manager's grants decide which node is Primary.
     #[serde(default)]
     pub is_granted: bool,
-    /// Whether the application's requests are held, and why.
+    /// Whether application I/O is suspended, and why.
     #[serde(default)]
     pub suspended: Suspended,
-    /// How the order of writes is kept on the backing disks: `none`, `drain`, `flush` or `barrier`.
+    /// The write ordering method on the backing disks: `none`, `drain`, `flush` or `barrier`.
     pub write_ordering: String,
-    /// By number.
+    /// The local volumes, sorted by number.
     #[serde(default)]
     pub volumes: Vec<VolumeStatus>,
-    /// By node id.
+    /// The peers, sorted by node id.
     #[serde(default)]
     pub peers: Vec<PeerStatus>,
 }
 
-/// Why requests are held.
+/// The reasons why application I/O is suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Suspended {
-    /// By the operator.
+    /// The operator suspended I/O.
     pub user: bool,
-    /// No disk, here or there, has the data.
+    /// Neither the local disk nor the peer's disk has usable data.
     pub no_data: bool,
-    /// It is not known whether the peer, which cannot be reached, is in use.
+    /// The peer is unreachable, and it is not known whether the peer is in use.
     pub fencing: bool,
 }
 
 impl Suspended {
-    /// For any reason.
+    /// Whether I/O is suspended for any reason.
     #[must_use]
     pub const fn any(self) -> bool {
         self.user || self.no_data || self.fencing
@@ -77,21 +77,21 @@ impl Suspended {
 /// One volume on this node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct VolumeStatus {
-    /// Within the resource.
+    /// The volume number within the resource.
     pub number: u16,
     /// The minor number that the configuration gives it.
     pub minor: u32,
     /// The `device` of the configuration.
     pub device: String,
-    /// What the data on our disk is worth.
+    /// The state of the local disk.
     #[serde(with = "names")]
     pub disk: DiskState,
     /// Size of the replicated device; 0 while it is not known.
     pub size_sectors: u64,
-    /// Read from the backing disk.
+    /// The amount read from the backing disk.
     #[serde(default)]
     pub read_kib: u64,
-    /// Written to the backing disk.
+    /// The amount written to the backing disk.
     #[serde(default)]
     pub written_kib: u64,
     /// Records written to the activity log.
@@ -100,28 +100,28 @@ pub struct VolumeStatus {
     /// Pages written to the bitmap.
     #[serde(default)]
     pub bm_writes: u64,
-    /// Requests of applications that are not answered yet.
+    /// The number of application requests that have not completed.
     #[serde(default)]
     pub upper_pending: u64,
-    /// Requests to the backing disk that are not answered yet.
+    /// The number of backing disk requests that have not completed.
     #[serde(default)]
     pub lower_pending: u64,
-    /// New requests of applications wait.
+    /// Whether new application requests are blocked.
     #[serde(default)]
     pub blocked_upper: bool,
-    /// Intentionally without a disk.
+    /// Whether the volume is intentionally diskless.
     #[serde(default)]
     pub client: bool,
     /// At least one application holds the volume open.
     #[serde(default)]
     pub open: bool,
-    /// Where an NBD client finds it.
+    /// The NBD addresses of the volume's export.
     #[serde(default)]
     pub nbd: Vec<String>,
     /// The path of the backing disk, while attached.
     #[serde(default)]
     pub backing_dev: Option<String>,
-    /// Why there is no disk, in words; absent while there is one, and where nobody has tried to attach one.
+    /// A message that explains why the volume has no disk. `None` if it has one, or if no attach was attempted.
     #[serde(default)]
     pub reason: Option<String>,
 }
@@ -129,41 +129,42 @@ pub struct VolumeStatus {
 /// One peer of the resource.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// Its host name.
+    /// The peer's host name.
     pub name: String,
-    /// Its node in the resource.
+    /// The peer's node id in the resource.
     pub node_id: u8,
-    /// DRBD 8.4's state of the connection; where volumes differ, the lowest.
+    /// The DRBD 8.4 connection state. If the volumes' states differ, the lowest one.
     #[serde(with = "names")]
     pub connection: ConnectionState,
-    /// Its role, `Unknown` while not connected.
+    /// The peer's role, or `Unknown` while disconnected.
     #[serde(with = "names")]
     pub role: Role,
     /// The protocol of the connection (`A`, `B`, `C`); absent without a network configuration.
     #[serde(default)]
     pub protocol: Option<char>,
-    /// The link takes less than we have to send: more than a request waits for the socket.
+    /// Whether the link is congested: more than one request's worth of data is waiting for the socket.
     #[serde(default)]
     pub congested: bool,
-    /// Sectors of applications' writes under way to it.
+    /// The sectors of application writes in flight to the peer.
     #[serde(default)]
     pub ap_in_flight: u64,
-    /// Sectors of resync under way.
+    /// The sectors of resync data in flight.
     #[serde(default)]
     pub rs_in_flight: u64,
-    /// Epochs of writes that it, or we, have not confirmed.
+    /// The number of write epochs that the peer or this node has not yet confirmed.
     #[serde(default)]
     pub epochs: u64,
-    /// Why it is not connected, in words.
+    /// A message that explains why the peer is not connected.
     #[serde(default)]
     pub reason: Option<String>,
-    /// How long ago it gave its last sign of life; absent while it is connected, and if it never was since the daemon began.
+    /// The time since the peer last showed activity. `None` while it is connected, or if it has not connected since the
+    /// daemon started.
     #[serde(default)]
     pub away_ms: Option<u64>,
-    /// Between which addresses.
+    /// The addresses of the connection.
     #[serde(default)]
     pub path: Option<PathStatus>,
-    /// By number.
+    /// The replication status of each volume, sorted by number.
     #[serde(default)]
     pub volumes: Vec<PeerVolumeStatus>,
 }
@@ -171,108 +172,108 @@ pub struct PeerStatus {
 /// The two ends of a connection, as configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathStatus {
-    /// Ours.
+    /// The local address.
     pub this_host: SocketAddr,
-    /// The peer's.
+    /// The peer's address.
     pub remote_host: SocketAddr,
     /// Whether both streams are encrypted now.
     #[serde(default)]
     pub has_tls: bool,
 }
 
-/// One volume towards one peer.
+/// The replication status of one volume with one peer (DRBD's peer device).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeerVolumeStatus {
-    /// Within the resource.
+    /// The volume number within the resource.
     pub number: u16,
-    /// What replication does; below `Connected` it is off.
+    /// The replication state. Any state below `Connected` means that replication is off.
     #[serde(with = "names")]
     pub replication: ConnectionState,
-    /// What the data on the peer's disk is worth.
+    /// The state of the peer's disk.
     #[serde(with = "names")]
     pub peer_disk: DiskState,
-    /// How we had parted when this node went down, until the peer is there again.
+    /// The relationship to the peer when this node last went down. Valid until the peer reconnects.
     #[serde(default)]
     pub parting: Parting,
-    /// The resync is held, and why.
+    /// Whether the resync is paused, and why.
     #[serde(default)]
     pub resync_suspended: ResyncSuspended,
-    /// From the peer.
+    /// The amount received from the peer.
     #[serde(default)]
     pub received_kib: u64,
-    /// To the peer.
+    /// The amount sent to the peer.
     #[serde(default)]
     pub sent_kib: u64,
-    /// What may differ.
+    /// The amount that is marked out of sync.
     #[serde(default)]
     pub out_of_sync_kib: u64,
-    /// Sent, not acknowledged by the peer: writes, reads, and ranges of a resync.
+    /// The number of writes, reads and resync ranges sent to the peer and not yet acknowledged.
     #[serde(default)]
     pub pending: u64,
-    /// Received, not acknowledged by us: writes, reads, and ranges of a resync.
+    /// The number of writes, reads and resync ranges received from the peer and not yet acknowledged.
     #[serde(default)]
     pub unacked: u64,
-    /// While a resync or verify runs or is paused.
+    /// The progress of a running or paused resync or verify.
     #[serde(default)]
     pub sync: Option<SyncStatus>,
 }
 
-/// What a disk remembers of the peer, as far as it says how long starting should wait for it.
+/// The peer's last state as recorded on the local disk. It determines how long startup waits for the peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Parting {
-    /// Nothing that speaks against its coming.
+    /// Nothing suggests that the peer will stay away.
     #[default]
     Ordinary,
-    /// This node crashed as a Primary without it: chances are that it is still away.
+    /// This node crashed as Primary while disconnected, so the peer is probably still down.
     Alone,
-    /// Its disk is old: nothing that this node lacks is there.
+    /// The peer's disk is outdated, so it has no data that this node lacks.
     PeerOutdated,
 }
 
-/// Why a resync is held.
+/// The reasons why a resync is paused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResyncSuspended {
-    /// By our operator.
+    /// The local operator paused the resync.
     pub user: bool,
-    /// By the peer.
+    /// The peer paused the resync.
     pub peer: bool,
-    /// Until another resync is done (`resync-after`).
+    /// The resync is waiting for another one to finish (`resync-after`).
     pub dependency: bool,
 }
 
 impl ResyncSuspended {
-    /// For any reason.
+    /// Whether the resync is paused for any reason.
     #[must_use]
     pub const fn any(self) -> bool {
         self.user || self.peer || self.dependency
     }
 }
 
-/// Where a resync or verify stands.
+/// The progress of a resync or verify.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SyncStatus {
-    /// 0 to 100.
+    /// The completed percentage, 0 to 100.
     pub done_percent: f64,
-    /// What there was to do when it began.
+    /// The amount to process when the resync or verify started.
     pub total_kib: u64,
-    /// What is left of it.
+    /// The amount still to process.
     pub left_kib: u64,
-    /// Over the last seconds; 0 while it is paused.
+    /// The rate over the last few seconds, or 0 while paused.
     pub rate_kib_per_s: u64,
-    /// Since it began, pauses not counted.
+    /// The average rate since the start, excluding pauses.
     pub average_kib_per_s: u64,
-    /// What the rate control asks for; only known where we ask the peer for blocks.
+    /// The rate controller's target rate. Known only on the node that requests blocks from its peer.
     pub want_kib_per_s: Option<u64>,
-    /// At the rate of the last seconds.
+    /// The estimated remaining time, at the rate of the last few seconds.
     pub seconds_left: Option<u64>,
-    /// No progress for minutes, although nobody holds it.
+    /// Whether there has been no progress for minutes, although the operation is not paused.
     pub stalled: bool,
-    /// How long ago it began.
+    /// The time since the start.
     pub elapsed_ms: u64,
-    /// How long of that it was held.
+    /// The part of `elapsed_ms` spent paused.
     pub paused_ms: u64,
     /// Blocks that could not be read or written.
     pub failed_kib: u64,
@@ -291,7 +292,7 @@ impl ResourceStatus {
 }
 
 impl PeerStatus {
-    /// Whether the peer answers: the handshake has at least begun.
+    /// Whether the peer is connected, which includes a handshake in progress.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.connection >= ConnectionState::WfReportParams
@@ -303,7 +304,7 @@ impl PeerStatus {
         self.volumes.iter().find(|volume| volume.number == number)
     }
 
-    /// The connection in the terms of DRBD 9's tools.
+    /// The connection state as DRBD 9's tools name it.
     #[must_use]
     pub fn connection_name(&self) -> &'static str {
         match self.connection {
@@ -327,27 +328,27 @@ impl PeerVolumeStatus {
 }
 
 impl ResyncSuspended {
-    /// `no` or the list of reasons.
+    /// Returns the reasons as a comma-separated list, or `no`.
     fn list(self) -> String {
         list(&[(self.user, "user"), (self.peer, "peer"), (self.dependency, "dependency")])
     }
 }
 
 impl Suspended {
-    /// `no` or the list of reasons.
+    /// Returns the reasons as a comma-separated list, or `no`.
     fn list(self) -> String {
         list(&[(self.user, "user"), (self.no_data, "no-data"), (self.fencing, "fencing")])
     }
 }
 
 impl VolumeStatus {
-    /// `no` or what is blocked.
+    /// Returns DRBD's `blocked` value: `upper` or `no`.
     fn blocked(&self) -> String {
         list(&[(self.blocked_upper, "upper")])
     }
 }
 
-/// The names that are set, with commas; `no` if none is.
+/// Joins the names of the set flags with commas. Returns `no` if none is set.
 fn list(flags: &[(bool, &str)]) -> String {
     let set: Vec<&str> = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect();
     if set.is_empty() { "no".into() } else { set.join(",") }

@@ -1,45 +1,47 @@
-//! What monitoring wants to know of a resource beyond its status, which has DRBD's shape.
+//! Monitoring data for a resource that does not fit into its DRBD-compatible status.
 
 use serde::{Deserialize, Serialize};
 
-/// Into how many equal stretches a volume's map is cut.
+/// The number of equal-sized regions in a volume's out-of-sync map.
 pub const MAP_CELLS: u64 = 128;
 
-/// Of one resource.
+/// The additional monitoring data of one resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vitals {
-    /// The manager decides who writes, and this node has no lease now.
+    /// Whether the cluster manager controls promotion and this node currently has no lease.
     pub lacks_lease: bool,
-    /// A `fencing` policy keeps a node from being promoted while its peer may be in use.
+    /// Whether a `fencing` policy prevents promotion while the peer may be in use.
     pub has_fencing: bool,
-    /// In the order of the status.
+    /// The data for each volume, in the same order as in the status.
     pub volumes: Vec<VolumeVitals>,
-    /// Of all NBD clients.
+    /// The read statistics of all NBD clients.
     pub reads: Traffic,
-    /// Writes, flushes, trims and writes of zeroes.
+    /// The write statistics of all NBD clients, including flushes, trims and write-zeroes.
     pub writes: Traffic,
 }
 
-/// Of one volume.
+/// The additional monitoring data of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeVitals {
-    /// A split brain was found that nothing has solved since.
+    /// Whether a split brain was detected and is still unresolved.
     pub is_split_brain: bool,
-    /// Since a verify ended that compared all blocks in one go; absent if none has since the resource came up.
+    /// The seconds since the end of the last verify that compared all blocks in one run. `None` if there was none since
+    /// the resource came up.
     pub verified_ago_s: Option<u64>,
-    /// For each of [`MAP_CELLS`] stretches the percentage that is out of sync, rounded up; empty if nothing is.
+    /// The percentage out of sync, rounded up, for each of the [`MAP_CELLS`] regions. Empty if the volume is fully in
+    /// sync.
     pub map: Vec<u8>,
 }
 
-/// Requests of one direction, since the resource came up.
+/// NBD request statistics for reads or for writes, since the resource came up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
-    /// That were answered.
+    /// The number of completed requests.
     pub requests: u64,
-    /// Of these, with an error.
+    /// The number of completed requests that failed.
     pub errors: u64,
-    /// Of data that was asked for or brought.
+    /// The bytes requested by reads or carried by writes.
     pub bytes: u64,
-    /// The time that all have spent here, those that still wait included.
+    /// The total time that requests have spent in the daemon, including those still in flight.
     pub waited_us: u64,
 }

@@ -1,9 +1,10 @@
-//! `adjust`: what lies between what runs and what the configuration says, as commands; then those commands.
+//! `adjust`: computes the commands that bring the running resources in line with the configuration, then runs them.
 //!
-//! The plan is made before anything is done, from values alone, so that `--dry-run` shows exactly what would happen. What
-//! can change while the resource runs is changed, with the peer there (`replica::adjust`); addresses need a new connection; disks and the set of volumes need the resource to go down
-//! and up, which is refused while it is Primary or the cluster's. What an attach begins with is told to the resource, and listed until the
-//! disk has been attached again. Resources that the configuration no longer has are left alone, as DRBD does.
+//! The plan is a pure function, computed before any change, so `--dry-run` shows exactly what would happen. Options
+//! that can change online are changed while the peer stays connected (`replica::adjust`). New addresses need a
+//! reconnect. Changing disks or the set of volumes needs a down and up, which is refused while the resource is Primary
+//! or managed by the cluster. Options that apply at attach are passed to the resource, and stay in the plan until the
+//! disk is attached again. As in DRBD, resources that were removed from the configuration are left running.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,29 +28,29 @@ use crate::replica::event::Command;
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::settings::Settings;
 
-/// How long a disk has to show its metadata before what runs is taken down for it.
+/// The timeout for reading a disk's metadata before a restart takes the running resource down.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// One thing to do.
+/// One step of an `adjust` plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// It does not run.
+    /// Bring up the resource, which is not running.
     Up,
-    /// What changed cannot change while it runs.
+    /// Take the resource down and up, because the named setting cannot change online.
     Restart(&'static str),
-    /// The connection ends, and is made between other addresses.
+    /// Disconnect, and reconnect with new addresses.
     Move,
-    /// What can change while it runs.
+    /// Change the options of the named sections online.
     Options(Vec<&'static str>),
-    /// What counts from the next attach of the volume on; its index, and what.
+    /// Set an option that takes effect at the next attach. Holds the volume's index and the option's name.
     Later(usize, &'static str),
-    /// A disk that is not in use; the volume's index.
+    /// Attach the disk of the diskless volume with this index.
     Attach(usize),
-    /// Nobody looks for the peer.
+    /// Connect, because the connection is StandAlone.
     Connect,
 }
 
-/// A step in the words of the command line.
+/// Displays a step as the equivalent command line.
 struct Shown<'a>(&'a Step, &'a Resource);
 
 impl fmt::Display for Shown<'_> {
@@ -72,7 +73,7 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// What has to be done so that what runs is what is wanted.
+/// Returns the steps that change the running resource to the wanted configuration.
 fn plan(running: Option<(&Resource, &ResourceStatus)>, wanted: &Resource) -> Vec<Step> {
     let Some((now, status)) = running else { return vec![Step::Up] };
     if let Some(what) = needs_restart(now, wanted) {
@@ -98,7 +99,7 @@ fn plan(running: Option<(&Resource, &ResourceStatus)>, wanted: &Resource) -> Vec
     steps
 }
 
-/// The volumes whose disk is in use.
+/// Returns the indexes in `wanted` of the volumes whose disk is attached.
 pub(super) fn attached(status: &ResourceStatus, wanted: &Resource) -> Vec<usize> {
     let is_in_use = |volume: &Volume| {
         let found = status.volumes.iter().find(|status| status.number == volume.number.0);
@@ -107,7 +108,8 @@ pub(super) fn attached(status: &ResourceStatus, wanted: &Resource) -> Vec<usize>
     (0..wanted.volumes.len()).filter(|&index| is_in_use(&wanted.volumes[index])).collect()
 }
 
-/// A volume in use keeps its size: to change it both nodes must agree, which is the work of `resize`.
+/// Returns a refusal if the configured size of an attached volume has changed. Both nodes must agree on a new size, so
+/// it needs `resize`.
 fn other_size(now: &Resource, status: &ResourceStatus, wanted: &Resource) -> Option<Refusal> {
     let attached = attached(status, wanted);
     let (now, wanted_volume) = attached.iter().find_map(|&index| {
@@ -131,7 +133,7 @@ fn other_size(now: &Resource, status: &ResourceStatus, wanted: &Resource) -> Opt
     })
 }
 
-/// What cannot change while the resource runs.
+/// Names the first changed setting that needs a restart of the resource, if any.
 pub(super) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'static str> {
     let place = |volume: &Volume| {
         let Volume { number, minor, device_name, disk, meta, .. } = volume;
@@ -147,14 +149,14 @@ pub(super) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'stati
     rows.into_iter().find(|(is_changed, _)| *is_changed).map(|(_, what)| what)
 }
 
-/// Whether a connection is wanted between other addresses.
+/// Whether the addresses of a connection have changed.
 pub(super) fn has_moved(now: &Resource, wanted: &Resource) -> bool {
     let ends = |peer: &Peer| (peer.my_address.clone(), peer.address.clone());
     !now.peers.iter().map(ends).eq(wanted.peers.iter().map(ends))
 }
 
-/// Sections with changes that are made while the resource runs. Options that nobody acts on are none, `lint` names them; nor is
-/// what a volume in `attached` takes up at its next attach.
+/// Returns the sections with changes that can be applied online. Options without effect do not count (`lint` reports
+/// them), nor do options that a volume in `attached` applies only at its next attach.
 fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec<&'static str> {
     let (Ok(before), Ok(after)) = (extended_settings(now, [0; 32]), extended_settings(wanted, [0; 32])) else {
         return Vec::new();
@@ -177,12 +179,12 @@ fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec
     rows.into_iter().filter(|(is_changed, _)| *is_changed).map(|(_, what)| what).collect()
 }
 
-/// How the connections to the peers are tuned, and whether they have TLS.
+/// Returns the socket options and the TLS setting of each peer connection.
 fn streams(resource: &Resource) -> Vec<(StreamOptions, bool)> {
     resource.peers.iter().map(|peer| (stream_options(&peer.net), peer.net.tls)).collect()
 }
 
-/// `adjust`.
+/// Handles the `adjust` verb for one resource or for all.
 pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     let config = Arc::new(node.config(request.options.config.as_deref())?);
     let (names, volume) = (names(node, &config, request)?, request.volume);
@@ -200,7 +202,7 @@ pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) 
     .await
 }
 
-/// `adjust --dry-run`: looks, and so has not to wait for its turn.
+/// Handles `adjust --dry-run`. It is read-only, so it does not take the per-resource lock.
 pub(super) async fn dry_run(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     let config = node.config(request.options.config.as_deref())?;
     let mut problems = Vec::new();
@@ -221,7 +223,7 @@ pub(super) fn names(node: &Node, config: &Config, request: &Request) -> Result<V
     }
 }
 
-/// What runs, what is wanted, and the way from one to the other.
+/// A resource's running state, its wanted configuration, and the steps between them.
 pub(super) struct Difference {
     pub(super) wanted: Resource,
     target: Settings,
@@ -230,12 +232,12 @@ pub(super) struct Difference {
 }
 
 impl Difference {
-    /// The way, in the words of the command line.
+    /// Returns the steps as command lines.
     pub(super) fn lines(&self) -> Vec<String> {
         self.steps.iter().map(|step| Shown(step, &self.wanted).to_string()).collect()
     }
 
-    /// Refuses what is known not to work before anything is touched.
+    /// Refuses a plan that is known to fail, before any change is made.
     pub(super) async fn judge(&self, node: &Node) -> Result<(), Problem> {
         let name = &self.wanted.name;
         connections(&self.wanted)?;
@@ -261,7 +263,7 @@ impl Difference {
     }
 }
 
-/// Finds the difference, and says it.
+/// Computes the `adjust` plan for one resource, and sends its steps to the client.
 pub(super) async fn difference(
     node: &Node,
     config: &Config,
@@ -271,7 +273,7 @@ pub(super) async fn difference(
 ) -> Result<Difference, Problem> {
     let wanted = node.resolve(config, name)?;
     volumes(&wanted, volume)?;
-    // Refused before anything is touched.
+    // Refuse a `resync-after` cycle before making any change.
     node.refuse_circle(config, &wanted)?;
     let difference = compare(node, wanted).await?;
     for line in difference.lines() {
@@ -298,7 +300,8 @@ pub(super) async fn compare(node: &Node, wanted: Resource) -> Result<Difference,
     Ok(Difference { wanted, target, running, steps })
 }
 
-/// Several steps, and between two of them the resource is in nobody's intended state: to be done to the end.
+/// Validates the plan and runs its steps. It must run to completion, because between steps the resource matches neither
+/// the old nor the new configuration.
 pub(super) async fn carry_out(node: &Node, config: &Config, difference: &Difference, out: &Out) -> Result<(), Problem> {
     let Difference { wanted, target, running, steps } = difference;
     let name = &wanted.name;
@@ -323,7 +326,7 @@ pub(super) async fn carry_out(node: &Node, config: &Config, difference: &Differe
     Ok(())
 }
 
-/// To take a Primary down is more than `adjust` was asked for.
+/// Refuses a restart while the resource is Primary. `adjust` must not demote a node as a side effect.
 fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Result<(), Problem> {
     match status {
         Some(status) if status.role == Role::Primary => Err(Problem::Refused(Refusal {
@@ -335,7 +338,7 @@ fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Re
     }
 }
 
-/// What runs is not taken down for a disk that could not be attached afterwards.
+/// Refuses a restart if a wanted disk has no readable metadata, because it could not be attached afterwards.
 async fn refuse_useless_disks(node: &Node, wanted: &Resource) -> Result<(), Problem> {
     for volume in wanted.volumes.iter().filter(|volume| volume.disk.is_some()) {
         let (name, number) = (&wanted.name, volume.number);
@@ -354,7 +357,7 @@ async fn refuse_useless_disks(node: &Node, wanted: &Resource) -> Result<(), Prob
         return Err(Problem::Refused(Refusal {
             code: Code::Configuration(code),
             sentence: format!("{sentence}; nothing was changed"),
-            // Where there is something, new metadata would be the end of it.
+            // Suggest `create-md` only if there is no metadata, because it would destroy any that exists.
             next: is_absence.then(|| format!("create-md {name}/{number}    (if the disk is the right one)")),
         }));
     }
@@ -373,7 +376,7 @@ async fn apply(
         Step::Move => {
             running.command(Command::Disconnect { force: false }).await?;
             let told = tell(running, wanted, target, attached).await;
-            // Between the old addresses, if the new ones cannot be had.
+            // Reconnect in any case. If the new addresses were rejected, this uses the old ones.
             told.and(running.command(connect).await)
         }
         Step::Options(_) | Step::Later(..) => tell(running, wanted, target, attached).await,
@@ -383,7 +386,8 @@ async fn apply(
     }
 }
 
-/// Tells what runs its new options.
+/// Applies new options to the running resource. Restores the old connection settings if the resource refuses the
+/// options.
 pub(super) async fn tell(
     running: &Running,
     wanted: &Resource,

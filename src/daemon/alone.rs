@@ -1,7 +1,9 @@
-//! The one way past the log: an operator has this node serve a volume although no majority can grant it.
+//! `cluster promote --alone`: lets an operator serve a volume on this node when no majority can grant it. This is the
+//! only way to bypass the cluster log.
 //!
-//! The manager ends here, and stays away through restarts until somebody says `cluster resume`. The volume runs by DRBD's own rules, under
-//! a generation that the record does not know; so if another node has served it too, the two meet as a split brain that a person solves.
+//! The local manager stops, and stays stopped across restarts until the operator runs `cluster resume`. The volume
+//! follows DRBD's own rules, with a generation that the cluster has not recorded. If another node has also served it,
+//! the two detect a split brain, which an operator must resolve.
 
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use super::server::Out;
 use crate::manager::Manager;
 use crate::replica::event::Command;
 
-/// What every status says first, as long as it is so.
+/// Returns the warning that heads every status while a resource is promoted outside the cluster.
 pub(super) fn warning(node: &Node) -> Option<String> {
     let alone = Notes::read(node).ok().map(|notes| notes.alone).filter(|alone| !alone.is_empty())?;
     Some(format!(
@@ -23,7 +25,8 @@ pub(super) fn warning(node: &Node) -> Option<String> {
     ))
 }
 
-/// `lost` are the members that the operator answers for.
+/// Stops the manager and force-promotes `resource` outside the cluster. `lost` lists the members that the operator
+/// confirms are off.
 pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, Problem> {
     let (config, out) = (node.config(None)?, Out::unread());
     node.resolve(&config, resource)?;
@@ -78,7 +81,8 @@ fn judge(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), Probl
     refuse(sentence, format!("cluster promote {resource} --alone {}", missing.join(" ")))
 }
 
-/// The manager begins again, and decides about all volumes.
+/// Brings down the resources that were promoted outside the cluster, and restarts the manager, which then controls all
+/// volumes again.
 pub(super) async fn resume(node: &Arc<Node>) -> Result<String, Problem> {
     if warning(node).is_none() {
         return Err(failed("no volume was promoted outside the cluster on this node".into()));

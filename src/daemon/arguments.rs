@@ -140,7 +140,7 @@ impl Arguments {
     }
 }
 
-/// What is asked of NBD clients over TCP, in nbdkit's words.
+/// The TLS requirement for NBD clients on TCP. The values are named as in nbdkit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TlsMode {
     /// TLS is optional

@@ -1,6 +1,7 @@
-//! A TCP port that anybody may call, with a limit on those who are served at once.
+//! An accept loop for a public TCP port, with a limit on concurrent connections.
 //!
-//! When it is full, the host with the most connections loses its oldest: who holds many open keeps no balancer out.
+//! At the limit, the host with the most connections loses its oldest one. So a host that holds many connections open
+//! cannot lock out a load balancer.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,12 +10,13 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Balancers, scrapers and a room full of browsers; small beside the descriptors that NBD clients leave free.
+/// The maximum number of concurrent connections. It is enough for load balancers, scrapers and many browsers, and small
+/// compared with the file descriptors that NBD clients leave free.
 const CALLERS_MAX: usize = 128;
 /// How long to wait before accepting again when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves until the daemon ends.
+/// Accepts connections and runs `converse` for each in its own task, until the daemon exits.
 pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     converse: impl Fn(TcpStream) -> F,
@@ -35,7 +37,7 @@ pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// The first place of a host that has the most.
+/// Returns the index of the oldest connection of the host with the most connections.
 fn greediest(hosts: &[IpAddr]) -> usize {
     let mut counts: BTreeMap<&IpAddr, usize> = BTreeMap::new();
     hosts.iter().for_each(|host| *counts.entry(host).or_default() += 1);

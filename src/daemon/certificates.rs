@@ -1,12 +1,13 @@
-//! The certificates of the NBD ports, of HTTP and of the replication link, each from a folder whose files are called as QEMU and nbdkit call them.
+//! Loads the TLS certificates for NBD, HTTP and the replication link. Each set is in a directory with the file names
+//! that QEMU and nbdkit use.
 //!
 //! ```text
-//!   server-cert.pem  server-key.pem             ours, with its chain
+//!   server-cert.pem  server-key.pem             this node's certificate chain and key
 //!   NAME/server-cert.pem  NAME/server-key.pem   for clients that ask for the host NAME (SNI)
-//!   ca-cert.pem  ca-crl.pem                     who signs for clients, and, if it is there, whom that has revoked
+//!   ca-cert.pem  ca-crl.pem                     the CA for client certificates, and its optional revocation list
 //! ```
 //!
-//! Invariant: a folder is taken whole or not at all.
+//! Invariant: a directory is loaded completely or not at all.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ use crate::engine::{LinkTls, NbdTls};
 const CERTIFICATE: &str = "server-cert.pem";
 const REVOKED: &str = "ca-crl.pem";
 
-/// Why TLS cannot be served as it was asked for.
+/// The reason why the requested TLS configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CertificateError {
     #[error("{} cannot be used for TLS: {reason}", path.display())]
@@ -37,7 +38,7 @@ pub(super) enum CertificateError {
     NoNames,
 }
 
-/// What was in the folders when they were read last.
+/// The most recently loaded TLS configurations for NBD and the replication link.
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
     nbd: Option<watch::Sender<Arc<ServerConfig>>>,
@@ -55,18 +56,18 @@ impl Certificates {
         Ok(Self { nbd: nbd.map(watch::Sender::new), link: link.map(watch::Sender::new) })
     }
 
-    /// For a resource's clients.
+    /// Returns the TLS settings for a resource's NBD clients, if TLS is configured.
     pub(super) fn nbd(&self, arguments: &Arguments) -> Option<NbdTls> {
         let (is_required, allowed) = (arguments.nbd_tls != Some(TlsMode::On), arguments.nbd_allow.clone().into());
         Some(NbdTls { config: self.nbd.as_ref()?.subscribe(), is_required, allowed })
     }
 
-    /// For its peers.
+    /// Subscribes to the TLS configuration for replication links, if there is one.
     pub(super) fn link(&self) -> Option<watch::Receiver<LinkTls>> {
         self.link.as_ref().map(watch::Sender::subscribe)
     }
 
-    /// Connections that stand are left alone.
+    /// Reloads the certificates, and keeps the old ones on failure. Established connections are not affected.
     pub(super) fn read_again(&self, arguments: &Arguments) {
         match Self::of(arguments) {
             Ok(Self { nbd: None, link: None }) => {}
@@ -80,12 +81,13 @@ impl Certificates {
     }
 }
 
-/// Browsers and balancers show no certificate.
+/// Loads the HTTP port's TLS configuration. It asks for no client certificate, because browsers and load balancers
+/// present none.
 pub(super) fn read_for_http(folder: &Path) -> Result<Arc<ServerConfig>, CertificateError> {
     read(folder, TlsMode::Require)
 }
 
-/// A node shows the same certificate whether it dials or accepts.
+/// Loads the replication link's TLS configuration. A node presents the same certificate as client and as server.
 fn read_for_link(folder: &Path) -> Result<LinkTls, CertificateError> {
     let server = read(folder, TlsMode::VerifyPeer)?;
     let (provider, (roots, lists)) = (server.crypto_provider(), authorities(folder)?);
@@ -116,7 +118,7 @@ fn read(folder: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateEr
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.expect("the provider has them").with_client_cert_verifier(verifier);
     let mut config = builder.with_cert_resolver(Arc::new(identities));
-    // A session that is resumed shows no certificate, and that may have expired since.
+    // Disable resumption: a resumed session presents no certificate, and the original one may have expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -142,12 +144,12 @@ fn authorities(
     let (authorities, revoked) = (folder.join("ca-cert.pem"), folder.join(REVOKED));
     let mut roots = RootCertStore::empty();
     sections(&authorities)?.into_iter().try_for_each(|root| roots.add(root)).map_err(at(&authorities))?;
-    // A link that leads nowhere is a list that is missing, not one that nobody wanted.
+    // Treat a dangling symlink as a missing revocation list, which is an error, and not as having no list.
     let lists = if revoked.symlink_metadata().is_ok() { sections(&revoked)? } else { Vec::new() };
     Ok((roots.into(), lists))
 }
 
-/// All of one kind in a file, at least one.
+/// Reads all PEM sections of type `T` from a file. Fails if there are none.
 fn sections<T: PemObject>(path: &Path) -> Result<Vec<T>, CertificateError> {
     let found: Vec<T> = T::pem_file_iter(path).and_then(Iterator::collect).map_err(at(path))?;
     if found.is_empty() { Err(at(path)(pem::Error::NoItemsFound)) } else { Ok(found) }
@@ -157,7 +159,7 @@ fn at<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl FnOnce(
     move |reason| CertificateError::File { path: path.to_owned(), reason: Box::new(reason) }
 }
 
-/// Our certificates, by the host that a client asks for.
+/// The server certificates, selected by the client's SNI host name.
 #[derive(Debug)]
 struct Identities {
     default: Arc<CertifiedKey>,

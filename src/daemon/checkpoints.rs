@@ -1,4 +1,4 @@
-//! The verbs about checkpoints.
+//! Handles the `checkpoint` verbs.
 
 use super::node::Node;
 use super::problem::Problem;

@@ -1,8 +1,10 @@
-//! What people type for the cluster manager of this node.
+//! Handles cluster commands from the CLI.
 //!
-//! Who comes and goes is typed on nodes that may have no manager yet, so it is understood here. Everything else is the manager's.
+//! Membership commands are handled here, because they may run on a node that has no manager yet. All others go to the
+//! manager.
 //!
-//! Not here: what the manager decides (`cluster`), what it does with replicas (`tenure`), when it runs (`member`).
+//! Elsewhere: the manager's decisions (`cluster`), its actions on replicas (`tenure`), and its start and stop
+//! (`member`).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -23,21 +25,22 @@ use crate::manager::joining::{self, JoinError, Newcomer, Token};
 use crate::manager::{DeskError, Manager, Tell};
 use crate::model::state::DiskState;
 
-/// Where members call each other, if nobody says another port.
+/// The default port for connections between members.
 const PORT: u16 = 7780;
 
-/// How long a volume may take to come up that has only just been given to the manager, and how often is looked.
+/// The timeout for a volume to come up after it was just added to the manager. `LOOK` is the polling interval.
 const PATIENCE: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(100);
 
-/// An address of nobody: the way there is the way to everybody else.
+/// An unassigned address (TEST-NET-1), used to find the source address of the default route.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), PORT);
 
-/// What a new cluster begins with. Everybody sees it in the configuration, and can change it.
+/// The commands that set a new cluster's initial configuration. The results are visible in the configuration, and can
+/// be changed.
 const BEGINNING: &[&str] =
     &["property set stonith-enabled=false no-quorum-policy=stop", "resource defaults resource-stickiness=1"];
 
-/// What was typed, by whom it concerns.
+/// Handles the `cluster` verb: runs membership commands here, and passes the others to the manager.
 pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     let typed = &request.options.words;
     if let [note, resource, outcome, detail] = typed.as_slice()
@@ -63,7 +66,7 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>)
         out.say(Response::Text(text)).await;
     }
     if typed == &["config", "lint"] {
-        // What only this node's own disks show.
+        // Add the hazards that can only be found by inspecting this node's disks.
         for hazard in member::store_hazards(node) {
             out.say(Response::Text(hazard.to_string())).await;
         }
@@ -71,7 +74,7 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>)
     Ok(())
 }
 
-/// What an agent asks by a tool: a value as JSON, and so is the answer.
+/// Answers a query that a resource agent made through an emulated tool. The query and the reply are JSON.
 pub(super) async fn answer_tool(node: &Arc<Node>, request: &Request, out: &Out) -> Result<(), Problem> {
     let [asked] = &request.options.words[..] else {
         return Err(Problem::Unknown { sentence: "a tool request must have exactly one argument".into() });
@@ -87,7 +90,7 @@ pub(super) async fn answer_tool(node: &Arc<Node>, request: &Request, out: &Out) 
     Ok(())
 }
 
-/// What is to be said about the cluster before the volumes; nothing where there is none.
+/// Returns the cluster status text that precedes the volumes in `status`, or `None` if this node is not in a cluster.
 pub(super) async fn picture(node: &Node, is_full: bool) -> Option<String> {
     let manager = node.manager.read().await.clone();
     match manager {
@@ -96,25 +99,27 @@ pub(super) async fn picture(node: &Node, is_full: bool) -> Option<String> {
     }
 }
 
-/// Only `nodes`, `resources`, or one service; `None` if there is no such thing.
+/// Returns one section of the cluster status: `nodes`, `resources`, or a service. Returns `None` if `word` matches
+/// nothing.
 pub(super) async fn part(node: &Node, word: &str) -> Option<String> {
     let manager = node.manager.read().await.clone()?;
     Some(manager.status(&[word.to_owned()])).filter(|part| !part.is_empty())
 }
 
-/// Why a service is where it is; `None` if this is the name of no service.
+/// Explains the placement of a service. Returns `None` if there is no such service.
 pub(super) async fn why(node: &Node, service: &str) -> Option<String> {
     let service = service.to_owned();
     super::cluster_advice::ask(node, move |manager| manager.why(&service)).await?
 }
 
-/// Whether the cluster manager decides who writes to a resource, or is about to.
+/// Whether the cluster manager controls promotion of the resource, or is about to.
 pub(super) async fn looks_after(node: &Node, resource: Option<&str>) -> bool {
     let Some(resource) = resource else { return false };
     tenure::has_grants(node, resource).await == Some(true)
 }
 
-/// A volume that was only just given to the manager comes up by itself; whoever types fast should not have to wait and try again.
+/// Waits, with a timeout, until all disks of a resource are attached. The manager brings up a newly added volume
+/// asynchronously, and a command that follows immediately should not need a retry.
 pub(super) async fn wait_for_disks(node: &Node, resource: &str, out: &Out) {
     out.waits_for(format!("the disks of {resource}"));
     let attached = async {
@@ -130,11 +135,11 @@ pub(super) async fn wait_for_disks(node: &Node, resource: &str, out: &Out) {
             tokio::time::sleep(LOOK).await;
         }
     };
-    // What is wrong then the command itself says best.
+    // Ignore a timeout: the command that follows reports the problem more precisely.
     let _ = tokio::time::timeout(PATIENCE, attached).await;
 }
 
-/// An operator declares the data here good: the other copies are given up.
+/// Tells the manager that the operator has declared the local data authoritative. The other copies are discarded.
 pub(super) async fn force(node: &Node, resource: &str) -> Result<(), Problem> {
     manager(node).await?.force(resource).await.map_err(|error| told(&error, &[]))
 }
@@ -151,7 +156,7 @@ pub(super) async fn manager(node: &Node) -> Result<Arc<Manager>, Problem> {
     })
 }
 
-/// Of a member whose manager does not run.
+/// Returns the message that explains why this member's manager is not running.
 fn absence(node: &Node) -> String {
     let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
     alone::warning(node).or_else(|| node.recovery.trouble()).unwrap_or_else(|| unknown.to_owned())
@@ -225,7 +230,7 @@ async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[Stri
     Ok(format!("{} is now {kind}, and is reached at {}", newcomer.node, listed(&newcomer.addresses)))
 }
 
-/// This node forgets its cluster.
+/// Handles `cluster destroy`: stops the manager and deletes this node's cluster state.
 async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String, Problem> {
     let refuse = |sentence: String, next: Option<&str>| {
         Err(Problem::Cluster { sentence, is_usage: false, next: next.map(str::to_owned) })
@@ -292,7 +297,7 @@ fn newcomer(node: &Node, kind: MemberKind, typed: &[String], way: SocketAddr) ->
     Ok(Newcomer { node: node.name().to_owned(), kind, addresses })
 }
 
-/// The address at which this node's replicas are reached.
+/// Returns this node's replication IP address from the configuration, with the default cluster port.
 fn replication_address(node: &Node) -> Option<SocketAddr> {
     let config = node.config(None).ok()?;
     let names = config.resources().iter().map(|resource| resource.name.clone()).collect::<Vec<_>>();
@@ -303,7 +308,8 @@ fn replication_address(node: &Node) -> Option<SocketAddr> {
     })
 }
 
-/// The address that this machine has on the way to another one. Nothing is sent.
+/// Returns the source address that this machine would use to reach `way`, with the default cluster port. No packet is
+/// sent.
 fn address_towards(way: SocketAddr) -> Option<SocketAddr> {
     let any = if way.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any).ok()?;

@@ -1,4 +1,4 @@
-//! `events`: what there is, then what becomes of it, and which handlers are called.
+//! The `events` verb: streams the initial state, then state changes and handler calls.
 
 use std::time::Duration;
 
@@ -15,11 +15,12 @@ use crate::control::status::events::{EventOptions, HandlerCall, as_json, changes
 use crate::control::{Options, Request, Response};
 use crate::io::clock;
 
-/// How often to look. What comes and goes within that time makes no line, but for handlers; the loops of the resources, which
-/// would have to tell each change, do not pay for those who watch.
+/// The polling interval. A state that lasts less than this may produce no line, but handler calls always do. Polling
+/// means that the resources' event loops need not report every change to watchers.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Says lines until the asker goes, or only what there is now. A resource that is configured and not up is waited for.
+/// Streams event lines until the client disconnects, or sends only the current state with `--now`. Waits for a resource
+/// that is configured but not up.
 pub(super) async fn watch(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     let only = request.resource.as_deref();
     if let (Some(name), Some(volume)) = (only, request.volume) {
@@ -47,14 +48,15 @@ pub(super) async fn watch(node: &Node, request: &Request, out: &Out) -> Result<(
         }
         tokio::time::sleep(INTERVAL).await;
         let after = statuses(node, only).await;
-        // Asked for after the states, so that what has followed a call is never told before it.
+        // Collect handler calls after the states, so that the effect of a call is never printed before the call.
         let [known, others] = handler_lines(&mut calls, only, &before);
         say([known, changes(&before, &after, options), others].concat(), request, out).await;
         before = after;
     }
 }
 
-/// What has happened to the cluster since the happening that was `told` last; nothing at the first look.
+/// Returns the cluster timeline events after number `told` as JSON lines, and advances `told`. The first call returns
+/// none.
 fn happenings(node: &Node, told: &mut Option<u64>) -> Vec<String> {
     let Some(state) = node.manager_now().map(|manager| manager.consensus().latest()) else { return Vec::new() };
     let lines = state.timeline.after(told.replace(state.timeline.last()).unwrap_or(u64::MAX)).map(|it| {
@@ -67,7 +69,7 @@ fn happenings(node: &Node, told: &mut Option<u64>) -> Vec<String> {
     lines.collect()
 }
 
-/// How all that is up looks; what ends while it is asked is not up.
+/// Returns the status of every running resource, or of `only`. Skips a resource that stops during the query.
 async fn statuses(node: &Node, only: Option<&str>) -> Vec<ResourceStatus> {
     let mut statuses = Vec::new();
     for name in node.names().into_iter().filter(|name| only.is_none_or(|only| only == name)) {
@@ -78,8 +80,8 @@ async fn statuses(node: &Node, only: Option<&str>) -> Vec<ResourceStatus> {
     statuses
 }
 
-/// Lines about handlers since the last look: of resources that were there then, to be told before what has changed, and of
-/// others, which have to be created first.
+/// Returns the handler lines since the last poll, in two lists. The first is for resources in `before`, and is printed
+/// before the state changes. The second is for new resources, whose `create` lines must come first.
 fn handler_lines(calls: &mut Receiver<HandlerCall>, only: Option<&str>, before: &[ResourceStatus]) -> [Vec<String>; 2] {
     let (mut known, mut others) = (Vec::new(), Vec::new());
     loop {
@@ -87,7 +89,7 @@ fn handler_lines(calls: &mut Receiver<HandlerCall>, only: Option<&str>, before: 
             Ok(call) if only.is_some_and(|only| only != call.resource) => {}
             Ok(call) if before.iter().any(|status| status.name == call.resource) => known.push(call.to_string()),
             Ok(call) => others.push(call.to_string()),
-            // As `drbdsetup` says it.
+            // The same wording as `drbdsetup`.
             Err(TryRecvError::Lagged(skipped)) => known.push(format!("- skipped {skipped}")),
             Err(TryRecvError::Empty | TryRecvError::Closed) => return [known, others],
         }
@@ -106,7 +108,7 @@ async fn say(lines: Vec<String>, request: &Request, out: &Out) {
     }
 }
 
-/// When a line was made, as it stands before the line: `2026-09-29T14:15:11.400926+00:00`.
+/// Formats the timestamp that prefixes an event line: `2026-09-29T14:15:11.400926+00:00`.
 fn timestamp(since_1970: Duration) -> String {
     let then = OffsetDateTime::UNIX_EPOCH + since_1970;
     let ((year, month, day), (hour, minute, second, micros)) = (then.to_calendar_date(), then.to_hms_micro());

@@ -1,4 +1,4 @@
-//! The configuration on disk.
+//! Loads the configuration files from disk.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use crate::io::files;
 
 use super::problem::Problem;
 
-/// How many mistakes are told at once.
+/// The maximum number of configuration errors in one message.
 const ERRORS_TOLD: usize = 5;
 
 struct OnDisk;
@@ -26,7 +26,7 @@ impl Files for OnDisk {
     }
 }
 
-/// Reads the configuration: the file asked for, or the first of DRBD's that exists.
+/// Reads the configuration from `path`, or else from the first of DRBD's default files that exists.
 pub(super) fn load(path: Option<&Path>) -> Result<Config, Problem> {
     let path = match path {
         Some(path) => path.to_string_lossy().into_owned(),

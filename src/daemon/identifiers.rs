@@ -1,7 +1,8 @@
-//! The generation identifiers of a disk, read from its metadata: what would count after a crash.
+//! Reads a disk's generation identifiers from its on-disk metadata, which are the values that would apply after a
+//! crash.
 //!
-//! While a disk is attached its metadata belongs to the resource's thread; a reader may look, since a superblock is one
-//! write of one block. Looking is done aside: a disk may not answer, and who asks others meanwhile shall not wait for it.
+//! The resource's thread owns the metadata of an attached disk. Reading it concurrently is safe, because the superblock
+//! is written as a single block. The read runs on a blocking thread, so that a hung disk does not delay other requests.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -26,7 +27,7 @@ use super::running::volumes;
 use super::server::Out;
 use super::settings::{backing_paths, placement};
 
-/// `show-gi` and `get-gi`.
+/// Handles `show-gi` and `get-gi`.
 pub(super) async fn show(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
@@ -52,46 +53,46 @@ pub(super) async fn show(node: &Node, request: &Request, out: &Out) -> Result<()
     Ok(())
 }
 
-/// Why there is no superblock to look at.
+/// The reason why a superblock cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
-    /// The configuration has none.
+    /// The configuration gives the volume no disk on this node.
     #[error("the volume has no disk on this node")]
     NoDisk,
-    /// It cannot be opened or read.
+    /// The disk cannot be opened or read.
     #[error("{path}: {source}", path = path.display())]
     Unreadable {
-        /// Which disk.
+        /// The path of the disk.
         path: PathBuf,
-        /// Why not.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It has no room.
+    /// The disk is too small to hold metadata.
     #[error("{path}: too small for metadata", path = path.display())]
     TooSmall {
-        /// Which disk.
+        /// The path of the disk.
         path: PathBuf,
     },
-    /// What is there is no metadata, or must not be used.
+    /// The disk has no metadata, or metadata that must not be used.
     #[error("{path}: {reason}", path = path.display())]
     Unusable {
-        /// Which disk.
+        /// The path of the disk.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the superblock was rejected.
         reason: SuperblockError,
     },
-    /// Whoever looked is gone.
+    /// The thread that was reading the disk panicked or was cancelled.
     #[error("reading the disk was aborted; see the daemon's log")]
     Interrupted,
 }
 
 impl ReadError {
-    /// Whether there is no metadata at all: nothing that new metadata would destroy.
+    /// Whether the disk has no metadata at all, so that creating metadata would destroy none.
     pub(super) fn is_absence(&self) -> bool {
         matches!(self, Self::Unusable { reason, .. } if reason.is_absence())
     }
 
-    /// DRBD's number for it.
+    /// The DRBD error code for this error.
     pub(super) fn code(&self) -> ConfigurationRefusal {
         match self {
             Self::Unusable { .. } => ConfigurationRefusal::NoMetadata,
@@ -100,7 +101,8 @@ impl ReadError {
     }
 }
 
-/// Reads and judges the superblock. Who gives up waiting leaves a thread behind until the disk answers.
+/// Reads and validates a volume's superblock. If the caller stops waiting, the reading thread remains until the disk
+/// responds.
 pub(super) async fn read(volume: &Volume) -> Result<Superblock, ReadError> {
     let paths = backing_paths(volume).ok_or(ReadError::NoDisk)?;
     let (path, placement) = (paths.metadata.unwrap_or(paths.data), placement(&volume.meta));
@@ -118,7 +120,8 @@ fn look(path: PathBuf, placement: Placement) -> Result<Superblock, ReadError> {
     judged.map(|(superblock, _)| superblock).map_err(|reason| ReadError::Unusable { path, reason })
 }
 
-/// The block where the superblock should be, and the size of the disk; `None` where there is no room for one.
+/// Reads the block at the superblock's offset, and returns it with the size of the disk. Returns `None` if the disk is
+/// too small.
 fn read_block(path: &Path, placement: Placement) -> io::Result<Option<(AlignedBuffer, u64)>> {
     let mut file = open(path)?;
     let bytes = file.seek(SeekFrom::End(0))?;
@@ -128,7 +131,7 @@ fn read_block(path: &Path, placement: Placement) -> io::Result<Option<(AlignedBu
     Ok(Some((block, bytes)))
 }
 
-/// Opens without a claim on the device, past the page cache where that can be done: as the resource's thread writes.
+/// Opens the device non-exclusively. Uses `O_DIRECT` where possible, to match how the resource's thread writes.
 fn open(path: &Path) -> io::Result<File> {
     let direct = File::options().read(true).custom_flags(OFlag::O_DIRECT.bits()).open(path);
     direct.or_else(|_| File::open(path))

@@ -1,7 +1,8 @@
-//! The log as entries of journald, with fields that `journalctl` can select by: `RES=data`, `EVENT=NodeLost`.
+//! Logs to journald, with fields that `journalctl` can filter on: `RES=data`, `EVENT=NodeLost`.
 //!
-//! An entry is one datagram of systemd's "Native Journal Protocol". Libraries for it send on the thread that has something to say, which a
-//! slow journald would hold up; here the entry is only put together there, and the log's own thread sends it.
+//! An entry is one datagram of systemd's "Native Journal Protocol". Existing libraries send it from the thread that
+//! logs, which a slow journald would block. Here that thread only formats the entry, and a dedicated log thread sends
+//! it.
 
 use std::fmt::{self, Debug};
 use std::io::{self, Write};
@@ -17,11 +18,11 @@ use crate::model::text::single_line;
 
 const SOCKET: &str = "/run/systemd/journal/socket";
 
-/// Takes one entry with each write.
+/// A writer that sends each write to journald as one entry.
 pub(super) struct Journal(UnixDatagram);
 
 impl Journal {
-    /// If standard error leads to the journal anyway, as systemd.exec(5) says how to find out.
+    /// Returns a journal writer if standard error is connected to the journal, detected as systemd.exec(5) describes.
     pub(super) fn behind_stderr() -> Option<Self> {
         let stderr = nix::sys::stat::fstat(io::stderr()).ok()?;
         let is_journal = std::env::var("JOURNAL_STREAM").ok()? == format!("{}:{}", stderr.st_dev, stderr.st_ino);
@@ -39,7 +40,7 @@ impl Write for Journal {
     }
 }
 
-/// Writes an event as an entry. The message has all fields too, since that is all that most people see.
+/// Formats a tracing event as a journal entry. `MESSAGE` repeats all fields, because most readers see only that.
 pub(super) struct Entries;
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for Entries {

@@ -1,8 +1,8 @@
-//! Whose turn it is to bring a resource up or down: one at a time, and each resource for itself, so that a disk that does
-//! not answer holds up nobody but its own resource.
+//! Per-resource locks that serialize bringing a resource up or down. Each resource has its own lock, so a hung disk
+//! blocks only its own resource.
 //!
-//! Waiting for a turn can be given up, and then nothing was begun. Who has it keeps it to the end of the work, whether or not
-//! somebody still waits for that.
+//! Waiting for a lock can be cancelled, in which case no work has started. The holder keeps the lock until its work is
+//! done, even if the client has stopped waiting.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -12,18 +12,18 @@ use tokio::sync::OwnedMutexGuard;
 use super::server::Out;
 use crate::control::Verb;
 
-/// The resources that somebody brings up or down, or waits to.
+/// The locks of the resources that are being brought up or down, or that have such a request waiting.
 #[derive(Debug, Default)]
 pub(super) struct Lives(Mutex<BTreeMap<String, Weak<Life>>>);
 
 #[derive(Debug)]
 struct Life {
     turn: Arc<tokio::sync::Mutex<()>>,
-    /// For those who wait: what the one does whose turn it is.
+    /// The verb that the lock holder is running, which is reported to waiting clients.
     verb: Mutex<Verb>,
 }
 
-/// The turn; the next one has it when this is dropped.
+/// The guard of a resource's lock. Dropping it releases the lock to the next waiter.
 #[derive(Debug)]
 pub(super) struct Turn {
     _guard: OwnedMutexGuard<()>,
@@ -31,7 +31,7 @@ pub(super) struct Turn {
 }
 
 impl Lives {
-    /// Waits for the turn to do `verb` to a resource, and says whose end that is.
+    /// Acquires a resource's lock in order to run `verb`. If it must wait, it reports which command it is waiting for.
     pub(super) async fn turn(&self, name: &str, verb: Verb, out: &Out) -> Turn {
         let life = self.life(name, verb);
         let guard = if let Ok(guard) = Arc::clone(&life.turn).try_lock_owned() {
@@ -50,7 +50,7 @@ impl Lives {
         if let Some(life) = lives.get(name).and_then(Weak::upgrade) {
             return life;
         }
-        // Names come from whoever asks: those that nobody has in hands are not kept.
+        // Clients can send arbitrary names, so drop the entries that are no longer in use.
         lives.retain(|_, life| life.strong_count() > 0);
         let life = Arc::new(Life { turn: Arc::default(), verb: Mutex::new(verb) });
         lives.insert(name.to_owned(), Arc::downgrade(&life));

@@ -1,7 +1,8 @@
-//! Gathers the report that all watchers get.
+//! The status collector: builds the report that all monitoring interfaces use.
 //!
-//! Invariants: however many ask over the network, a resource's thread is asked once in [`FRESH`]; nothing is gathered while nobody asks; a
-//! thread that hangs has one question waiting at most, and delays one report, by [`PATIENCE`].
+//! Invariants: network clients cause at most one query per [`FRESH`] to each resource's thread, however many they are.
+//! Nothing is collected without a request. A hung thread has at most one query pending, and delays only one report, by
+//! [`PATIENCE`].
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,15 +25,17 @@ use crate::manager::Manager;
 use crate::replica::why::{Explanation, explain};
 use crate::watch::{Proofs, Report, ResourceReport, Told, Warning};
 
-/// For how long a report is given to those who ask over the network: a tenth of the shortest time between a balancer's checks that is usual.
+/// How long a report is cached for network clients: a tenth of the shortest usual interval between load balancer
+/// checks.
 pub(super) const FRESH: Duration = Duration::from_millis(100);
-/// A thread that does not answer in this time misses its peer's pings too.
+/// The timeout for a resource's thread to reply. A thread that is this slow also misses its peer's pings.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// For how long the configuration is taken to have the same resources.
+/// How long the list of configured resources is cached.
 const NAMES_FRESH: Duration = Duration::from_secs(5);
-/// Happenings in a report.
+/// The maximum number of timeline events in a report.
 const TIMELINE_MAX: usize = 50;
-/// An age and a clock, each cut to seconds, give a time of day that differs by less from look to look.
+/// The tolerance for a verify's end time. It is computed from an age and a clock, each truncated to seconds, so it
+/// varies by less than this between reports.
 const JITTER_S: u64 = 2;
 
 #[derive(Debug, Default)]
@@ -43,18 +46,19 @@ struct Seen {
     report: Option<(Instant, Arc<Report>)>,
     configured: Option<(Instant, Vec<String>)>,
     unanswered: BTreeMap<String, Receiver<(ResourceStatus, Vitals)>>,
-    /// `None` until the file is read.
+    /// The times of the last verifies and drill. `None` until `proofs.json` is read.
     proofs: Option<Proofs>,
 }
 
-/// A report that is at most so old.
+/// Returns the cached report if it is younger than `age_max`, and otherwise collects a new one.
 pub(super) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<Report> {
     let known =
         move |seen: &Seen| seen.report.clone().filter(|(at, _)| at.elapsed() < age_max).map(|(_, report)| report);
     if let Some(report) = known(&*node.lookout.0.lock().await) {
         return report;
     }
-    // It goes on if the asker hangs up: who does so all the time must not fill a thread's mailbox.
+    // Collect in a task that continues if the client disconnects. Otherwise repeated disconnects could fill a thread's
+    // mailbox.
     let node = Arc::clone(node);
     let gathering = tokio::spawn(async move {
         let mut seen = node.lookout.0.lock().await;
@@ -82,7 +86,7 @@ fn ask_why(resource: &str, _node: &str) -> Option<String> {
     Some(format!("shimai why {resource}"))
 }
 
-/// A whole drill has passed.
+/// Records that a complete drill has just passed.
 pub(super) async fn note_drill(node: &Node) {
     node.lookout.0.lock().await.amend(node, |proofs| proofs.drilled_s = Some(clock::time_of_day().as_secs())).await;
 }
@@ -134,7 +138,8 @@ impl Seen {
         report.silent.extend(self.unanswered.keys().cloned());
     }
 
-    /// A file that is lost or damaged says "never", at which an alert asks for a new proof.
+    /// Applies `change` to the recorded verify and drill times, and saves them if they changed. A missing or corrupt
+    /// file reads as "never", so an alert asks for a new run.
     async fn amend(&mut self, node: &Node, change: impl FnOnce(&mut Proofs)) -> Proofs {
         let path: PathBuf = node.state_dir().join("proofs.json");
         let read = || serde_json::from_slice(&std::fs::read(&path).unwrap_or_default()).unwrap_or_default();
@@ -146,7 +151,7 @@ impl Seen {
             let written = tokio::task::spawn_blocking(move || {
                 files::replace(&path, &text).unwrap_or_else(|error| tracing::warn!("{}: {error}", path.display()));
             });
-            // A slow disk keeps no balancer waiting.
+            // A slow disk must not delay a load balancer's check.
             let _ = tokio::time::timeout(FRESH, written).await;
         }
         proofs.clone()

@@ -24,17 +24,17 @@ use crate::manager::consensus::{self, StartError};
 use crate::manager::joining::StoreError;
 use crate::manager::{Manager, Settings};
 
-/// What the member has to know without its log.
+/// The settings that a member needs even without its Raft log, stored in `listen.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Notes {
-    /// Where it listens.
+    /// The addresses on which the member listens.
     pub(super) listen: Vec<SocketAddr>,
-    /// Whether it loses patience early, as all members do.
+    /// Whether the cluster uses the short (tight) timeouts. This is the same on all members.
     pub(super) is_tight: bool,
-    /// Where the others are: whom to ask when the log is lost.
+    /// The addresses of the other members, which this member contacts if its log is lost.
     pub(super) others: Vec<SocketAddr>,
-    /// Resources that an operator has promoted past the log. As long as there is one, the manager does not run.
+    /// The resources that an operator has promoted outside the cluster. The manager does not run while there are any.
     pub(super) alone: Vec<String>,
 }
 
@@ -57,7 +57,7 @@ impl Notes {
     }
 }
 
-/// Where the member keeps who it is, and its log.
+/// Returns the directory that holds the member's identity and Raft log.
 pub(super) fn folder(node: &Node) -> PathBuf {
     node.state_dir().join("cluster")
 }
@@ -108,7 +108,7 @@ pub(super) async fn begin(node: &Arc<Node>) -> Result<(), Problem> {
 
 /// Tries once to start the manager. An error is a refusal that has nothing to do with the state of the store.
 pub(super) async fn start(node: &Arc<Node>) -> Result<Stage, Problem> {
-    // Who asks meanwhile waits, and is not told that there is no manager.
+    // Hold the write lock, so that concurrent requests wait instead of finding no manager.
     let mut place = node.manager.write().await;
     let folder = folder(node);
     refuse_replicated_store(node)?;
@@ -124,7 +124,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<Stage, Problem> {
     let (errands, orders) = unbounded_channel();
     let (heard, words) = unbounded_channel();
     let (rollouts, asked) = unbounded_channel();
-    // Agents run in other folders than we do.
+    // The path must be absolute, because agents have a different working directory.
     let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
     let host = Host {
         run: run_dir.join("agents"),
@@ -191,7 +191,7 @@ pub(super) async fn stop(node: &Arc<Node>) -> Result<(), Problem> {
     Ok(())
 }
 
-/// What runs here goes to others before the daemon ends.
+/// Moves this node's services to other nodes before the daemon exits.
 pub(super) async fn hand_over(node: &Node) {
     let manager = node.manager.read().await.clone();
     if let Some(manager) = manager {
@@ -199,7 +199,8 @@ pub(super) async fn hand_over(node: &Node) {
     }
 }
 
-/// A log on a replicated volume waits for the grant that it is to decide about, and goes back in time with a resync.
+/// Fails if the state directory is on a replicated volume. A Raft log there would depend on the grant that it must
+/// decide, and a resync could roll it back.
 fn refuse_replicated_store(node: &Node) -> Result<(), Problem> {
     let run_dir = std::fs::canonicalize(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
     let is_volume = |layer: &stack::Layer| {
@@ -214,7 +215,7 @@ fn refuse_replicated_store(node: &Node) -> Result<(), Problem> {
     )))
 }
 
-/// Volumes whose writes go to the same disk as the log's.
+/// Returns a warning for each running resource that shares a disk with the Raft log.
 pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
     let store = stack::below(node.state_dir());
     let hazard = |name: String| {

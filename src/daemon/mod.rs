@@ -1,18 +1,19 @@
-//! `shimaid`: one process a node. It reads the configuration, runs each resource on a thread of its own and does what the
-//! admin socket asks for.
+//! `shimaid`, the daemon, of which each node runs one. It reads the configuration, runs each resource on its own
+//! thread, and serves the admin socket.
 //!
 //! ```text
-//!   control.sock ──► server ──► verbs ──► running ──► engine (one thread a resource)
-//!                               settings: configuration ──► what a resource runs with
+//!   control.sock ──► server ──► verbs ──► running ──► engine (one thread per resource)
+//!                               settings: configuration ──► a resource's runtime settings
 //! ```
 //!
-//! A daemon that has just started runs no resource: `up` starts one, `--up` starts all. It holds nothing that the disks
-//! do not hold, so it may be stopped, killed and started again in any state.
+//! A newly started daemon runs no resources: `up` starts one, and `--up` starts all. All state that matters is on disk,
+//! so the daemon can be stopped, killed and restarted at any time.
 //!
-//! Invariants: one daemon in a run directory (a lock file); the data path never waits for anything here; every answer
-//! comes before the asker's deadline or says for what it waits; a disk that does not answer holds up its own resource only.
+//! Invariants: a lock file allows one daemon per run directory. The data path never waits for this module. Every
+//! request completes before the client's deadline, or reports what it is waiting for. A hung disk blocks only its own
+//! resource.
 //!
-//! Not here: decisions about data (`replica`), sockets of peers and NBD clients (`engine`), what is typed (`cli`).
+//! Elsewhere: decisions about data (`replica`), peer and NBD sockets (`engine`), command-line parsing (`cli`).
 
 mod adjust;
 mod alone;

@@ -1,4 +1,4 @@
-//! What the daemon knows: its options and the resources that are up.
+//! The daemon's shared state: its options and the resources that are up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -31,57 +31,58 @@ use super::resync_circle;
 use super::running::Running;
 use super::settings::{Charge, Surroundings, digests, extended_specification};
 
-/// Calls and ends of handlers that are kept for those who watch events. A resource has a few in an incident; a hundred of them
-/// may have one at once.
+/// The number of handler start and exit events buffered for `events` clients. An incident causes a few per resource,
+/// and may hit a hundred resources at once.
 const HANDLER_CALLS_MAX: usize = 1024;
 
-/// This daemon.
+/// The shared state of this daemon.
 #[derive(Debug)]
 pub(super) struct Node {
     arguments: Arguments,
     name: String,
     pub(super) certificates: Certificates,
-    /// Listeners for NBD clients that the daemon was started with, each with its name.
+    /// The NBD listening sockets passed in by socket activation, each with its name.
     passed: Vec<(String, Descriptor)>,
     running: Mutex<BTreeMap<String, Arc<Running>>>,
-    /// What the last `up` of a resource died of. It leaves nothing else behind that `why` could look at.
+    /// The error of each resource's last failed `up`. A failed `up` leaves no other state that `why` could inspect.
     up_failures: Mutex<BTreeMap<String, String>>,
-    /// Whose resync comes after whose.
+    /// The `resync-after` ordering between resources.
     resync_order: ResyncOrder,
-    /// What the resources say of their handlers.
+    /// The channel on which resources report handler starts and exits.
     handler_calls: broadcast::Sender<HandlerCall>,
-    /// The resources that the cluster manager has in its hands, and where it hears of them.
+    /// The resources that the cluster manager controls, each with its channel for events to the manager.
     managed: Mutex<BTreeMap<String, Charge>>,
     /// The cluster manager, while this node belongs to a cluster.
     pub(super) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
     /// What restarts the manager after its store has failed.
     pub(super) recovery: Recovery,
-    /// Whose turn it is to bring which resource up or down.
+    /// The per-resource locks for bringing a resource up or down.
     pub(super) lives: Lives,
     pub(super) lookout: Lookout,
     pub(super) nbd_ports: NbdPorts,
     pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
     /// The port that serves all resources by export name.
     pub(super) shared_port: Option<SocketAddr>,
-    /// Shared by all that begin to run a resource; the end of the daemon, which wants to know them all, has it once for itself.
+    /// Held for reading while a resource starts. Shutdown takes it for writing once, so that it sees every resource.
     starting: tokio::sync::RwLock<()>,
-    /// How far the end of the daemon has come. Who asks for it and who does it are not the same: an asker may leave.
+    /// The progress of the daemon's shutdown. A separate task performs it, because the client that requests it may
+    /// disconnect.
     pub(super) ending: watch::Sender<Ending>,
 }
 
-/// The end of the daemon.
+/// The phase of the daemon's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ending {
-    /// Nobody thinks of it.
+    /// No shutdown was requested.
     No,
-    /// It shall end: nothing is brought up any more.
+    /// Shutdown has started, and no more resources are brought up.
     Begun,
-    /// Nothing is left of its resources.
+    /// All resources are down.
     Done,
 }
 
 impl Node {
-    /// A daemon that runs nothing yet.
+    /// Creates the daemon's state, with no running resources.
     pub(super) fn new(
         arguments: Arguments,
         name: String,
@@ -110,7 +111,7 @@ impl Node {
         }
     }
 
-    /// How it was started.
+    /// The daemon's command-line options.
     pub(super) fn arguments(&self) -> &Arguments {
         &self.arguments
     }
@@ -120,22 +121,22 @@ impl Node {
         &self.name
     }
 
-    /// Where what must survive a restart is kept.
+    /// The directory for state that must survive a restart.
     pub(super) fn state_dir(&self) -> &Path {
         &self.arguments.state_dir
     }
 
-    /// Where sockets are, and what a restart of the machine may forget.
+    /// The directory for sockets and other files that need not survive a reboot.
     pub(super) fn run_dir(&self) -> &Path {
         &self.arguments.run_dir
     }
 
-    /// The cluster manager, for who cannot wait while it starts.
+    /// Returns the cluster manager without waiting. Returns `None` if there is none, or while it is starting.
     pub(super) fn manager_now(&self) -> Option<Arc<Manager>> {
         self.manager.try_read().ok()?.clone()
     }
 
-    /// Hears of all handlers that are called, or end, from now on.
+    /// Subscribes to all future handler starts and exits.
     pub(super) fn handler_calls(&self) -> broadcast::Receiver<HandlerCall> {
         self.handler_calls.subscribe()
     }
@@ -148,44 +149,45 @@ impl Node {
         self.managed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From its next start on, the cluster manager decides about this resource, and hears of it there.
+    /// Puts a resource under the cluster manager's control from its next start. The resource reports to the manager
+    /// through `charge`.
     pub(super) fn manage(&self, name: &str, charge: Charge) {
         self.managed().insert(name.to_owned(), charge);
     }
 
-    /// The cluster manager has brought it down.
+    /// Removes a resource from the cluster manager's control, after the manager has brought it down.
     pub(super) fn discharge(&self, name: &str) {
         self.managed().remove(name);
     }
 
-    /// The cluster manager decides about nothing any more; about what it did so far.
+    /// Removes all resources from the cluster manager's control, and returns their names.
     pub(super) fn unmanage(&self) -> Vec<String> {
         std::mem::take(&mut *self.managed()).into_keys().collect()
     }
 
-    /// Whether grants say who writes to a resource; `None` unless the cluster manager runs it.
+    /// Whether grants control promotion of the resource. Returns `None` unless the cluster manager runs it.
     pub(super) fn has_grants(&self, name: &str) -> Option<bool> {
         self.managed().get(name).map(|charge| charge.has_grants)
     }
 
-    /// A resource that is up.
+    /// Returns the named resource if it is up.
     pub(super) fn find(&self, name: &str) -> Option<Arc<Running>> {
         self.running().get(name).cloned()
     }
 
-    /// A resource that has to be up.
+    /// Returns the named resource, or an error if it is not up.
     pub(super) fn need(&self, name: &str) -> Result<Arc<Running>, Problem> {
         if let Some(running) = self.find(name) {
             return Ok(running);
         }
-        // What a configuration with mistakes lacks, nobody can tell.
+        // If the configuration has errors, it cannot show whether the resource is unknown.
         if let Ok(config) = self.config(None) {
             self.resolve(&config, name)?;
         }
         Err(Problem::NotUp { name: name.to_owned() })
     }
 
-    /// The names that `all` means: what the configuration has for this node, and what is up besides.
+    /// Returns the names that `all` expands to: the resources configured for this node, plus any others that are up.
     pub(super) fn all(&self) -> Result<Vec<String>, Problem> {
         let running = self.names();
         match self.config(None).and_then(|config| self.configured(&config)) {
@@ -194,12 +196,12 @@ impl Node {
                 Ok(names)
             }
             Err(problem) if running.is_empty() => Err(problem),
-            // A mistake in the file does not keep anyone from what runs.
+            // A configuration error must not block access to running resources.
             Err(_) => Ok(running),
         }
     }
 
-    /// The names of all that are up, sorted.
+    /// Returns the sorted names of all resources that are up.
     pub(super) fn names(&self) -> Vec<String> {
         self.running().keys().cloned().collect()
     }
@@ -209,22 +211,22 @@ impl Node {
         self.running().values().map(|running| running.export_source()).collect()
     }
 
-    /// Forgets a resource whose thread has ended, and not one of the same name that came after it.
+    /// Removes a resource whose thread has ended, unless a newer one with the same name has replaced it.
     pub(super) fn forget(&self, ended: &Arc<Running>) {
         let mut running = self.running();
         if running.get(ended.name()).is_some_and(|running| Arc::ptr_eq(running, ended)) {
             running.remove(ended.name());
-            // It was up; what its disk or peer then missed says nothing about why it is not.
+            // The resource was up, so an earlier attach or connect error does not explain why it is down now.
             self.remember_up(ended.name(), &Ok(()));
         }
     }
 
-    /// Waits until all that has begun to run is known. Once the end has begun, nothing is added any more.
+    /// Waits until every resource that is starting has been registered. No more can start once shutdown has begun.
     pub(super) async fn all_started(&self) {
         let _starting = self.starting.write().await;
     }
 
-    /// Reads the configuration: the file of the request, or the daemon's own.
+    /// Reads the configuration from the request's `path`, or else from the daemon's own file.
     pub(super) fn config(&self, path: Option<&str>) -> Result<Config, Problem> {
         if self.arguments.arbiter {
             return Err(Problem::NoConfiguration {
@@ -232,7 +234,7 @@ impl Node {
             });
         }
         let config = files::load(path.map(Path::new).or(self.arguments.config.as_deref()))?;
-        // Whoever plays another node has not that one's addresses.
+        // With `--node`, the daemon may act as another host, so this machine's addresses do not apply.
         let addresses = match self.arguments.node {
             Some(_) => Vec::new(),
             None => interfaces::addresses().map_err(|source| {
@@ -243,13 +245,13 @@ impl Node {
         Ok(config.at(addresses))
     }
 
-    /// The names of the resources that the configuration has for this node, in its order; that there is none is a problem.
+    /// Returns the names of the resources configured for this node, in file order. Fails if there are none.
     pub(super) fn configured(&self, config: &Config) -> Result<Vec<String>, Problem> {
         let (mut ours, mut others) = (Vec::new(), BTreeSet::new());
         for resource in config.resources() {
             match config.resolve(&resource.name, &self.name) {
                 Err(ResolveError::NotForThisNode { hosts, .. }) => others.extend(hosts),
-                // Stacked resources are not served, and not meant by `all`.
+                // Stacked resources are not served, and `all` does not include them.
                 Err(ResolveError::Stacked { .. }) => {}
                 _ => ours.push(resource.name.clone()),
             }
@@ -267,7 +269,7 @@ impl Node {
         })
     }
 
-    /// Remembers why a resource did not come up, or that it did.
+    /// Records the error of a failed `up`, or clears it on success.
     pub(super) fn remember_up(&self, name: &str, result: &Result<(), Problem>) {
         let mut failures = self.up_failures.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
@@ -276,12 +278,12 @@ impl Node {
         }
     }
 
-    /// Why a resource is not up although somebody wanted it to be.
+    /// Returns the error of the resource's last `up`, if that failed.
     pub(super) fn up_failure(&self, name: &str) -> Option<String> {
         self.up_failures.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// What a resource means here.
+    /// Resolves a resource's configuration for this node.
     pub(super) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, Problem> {
         let mut resource = config.resolve(name, &self.name).map_err(|error| {
             let sentence = error.to_string();
@@ -299,14 +301,14 @@ impl Node {
         Ok(resource)
     }
 
-    /// Refuses what would wait for itself (`resync-after`).
+    /// Refuses a resource that is part of a `resync-after` cycle.
     pub(super) fn refuse_circle(&self, config: &Config, wanted: &Resource) -> Result<(), Problem> {
         let names = config.resources().iter().map(|resource| &resource.name);
         let configured: Vec<Resource> = names.filter_map(|name| config.resolve(name, &self.name).ok()).collect();
         resync_circle::refusal(&configured, wanted).map_or(Ok(()), |refusal| Err(Problem::Refused(refusal)))
     }
 
-    /// Runs a resource, Secondary, without disk and connection.
+    /// Starts a resource's thread. The resource begins as Secondary, diskless and disconnected.
     pub(super) async fn start(&self, config: &Config, resource: Resource) -> Result<Arc<Running>, Problem> {
         let _starting = self.starting.read().await;
         if *self.ending.borrow() != Ending::No {
@@ -371,7 +373,8 @@ impl Node {
         self.arguments.run_dir.join(format!("{resource}.nbd"))
     }
 
-    /// By `FileDescriptorName=`; one that was given none is served only where there is no doubt whose it is.
+    /// Returns the activated sockets whose `FileDescriptorName=` is `resource`. An unnamed socket is used only if this
+    /// is the only resource.
     fn passed_for(&self, resource: &str, is_alone: bool) -> Vec<Descriptor> {
         let is_ours = |name: &str| name == resource || is_alone && (name == "unknown" || name.ends_with(".socket"));
         self.passed.iter().filter(|(name, _)| is_ours(name)).map(|(_, socket)| socket.clone()).collect()

@@ -1,4 +1,4 @@
-//! `events2`: what there is and what becomes of it, a line each, as `drbdsetup events2` prints it.
+//! Renders the initial state and later changes, one line each, in the format of `drbdsetup events2`.
 //!
 //! ```text
 //! exists connection name:data peer-node-id:1 conn-name:bravo connection:Connected role:Secondary
@@ -8,9 +8,9 @@
 //! response helper name:data peer-node-id:1 conn-name:bravo helper:fence-peer status:1792
 //! ```
 //!
-//! A status is taken apart into objects (resource, connection, device, peer-device, path), each with a name that stays and
-//! fields that change; two statuses are compared object by object. Counters are printed where they are asked for, and
-//! make no line by themselves: they change all the time. A handler is no object: its lines are moments, not differences.
+//! A status is split into objects (resource, connection, device, peer-device, path), each with a fixed identity and
+//! changing fields. Two statuses are compared object by object. Counters are printed on request, but they change
+//! constantly, so they never trigger a line. Handlers are not objects: their lines report calls, not state differences.
 
 use super::{PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus, yes_no};
 use crate::model::state::{DiskState, Role};
@@ -18,18 +18,18 @@ use core::fmt;
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
-/// What lines tell.
+/// Options that select the contents of event lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventOptions {
-    /// With counters.
+    /// Include counters.
     pub statistics: bool,
-    /// A change tells all fields and counters, not only what has changed.
+    /// Print all fields and counters on a change, not only the changed fields.
     pub full: bool,
-    /// What a state was stands before what it is.
+    /// Print each state's previous value before its new value.
     pub diff: bool,
 }
 
-/// A line for each object that there is, and `exists -` after them.
+/// Returns an `exists` line for each object, followed by `exists -`.
 #[must_use]
 pub fn initial(resources: &[ResourceStatus], options: EventOptions) -> Vec<String> {
     let objects = objects(resources);
@@ -37,7 +37,8 @@ pub fn initial(resources: &[ResourceStatus], options: EventOptions) -> Vec<Strin
     lines.chain(["exists -".to_owned()]).collect()
 }
 
-/// A line for each object that has come, changed or gone. What goes, goes in the opposite order: a resource last.
+/// Returns a line for each object that was created, changed or destroyed. Destroyed objects are listed in reverse
+/// order, so the resource comes last.
 #[must_use]
 pub fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: EventOptions) -> Vec<String> {
     let (before, after) = (objects(before), objects(after));
@@ -51,7 +52,8 @@ pub fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: Eve
     lines
 }
 
-/// A line as JSON: `event` and `object` are its first words, and each `key:value` is a member, as text.
+/// Converts an event line to JSON. The first two words become `event` and `object`, and each `key:value` becomes a
+/// string member.
 #[must_use]
 pub fn as_json(line: &str, time: &str) -> String {
     let mut words = line.split(' ');
@@ -60,7 +62,7 @@ pub fn as_json(line: &str, time: &str) -> String {
     for word in words {
         match (word.split_once(':'), members.last_mut()) {
             (Some((key, value)), _) => members.push((key, value.to_owned())),
-            // A path may have blanks.
+            // A path may contain spaces.
             (None, Some((_, value))) => value.extend([" ", word]),
             (None, None) => {}
         }
@@ -68,18 +70,18 @@ pub fn as_json(line: &str, time: &str) -> String {
     members.into_iter().chain([("time", time.to_owned())]).collect::<serde_json::Value>().to_string()
 }
 
-/// A handler that is called, or that has ended; shown as its line.
+/// The start or exit of a handler. It is displayed as an `events2` line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandlerCall {
     /// The resource's name.
     pub resource: String,
-    /// Node id and name of the peer that it is about.
+    /// The node id and name of the affected peer.
     pub peer: Option<(u8, String)>,
-    /// Number and minor of the volume that it is about; `None`: all of them.
+    /// The number and minor of the affected volume. `None` means all volumes.
     pub volume: Option<(u16, u32)>,
-    /// Its name in the configuration.
+    /// The handler's name in the configuration.
     pub handler: &'static str,
-    /// How it ended, as `wait` tells a parent: 256 times the exit code, or the number of a signal. `None`: it begins.
+    /// The handler's `wait` status: 256 times the exit code, or a signal number. `None` when the handler starts.
     pub status: Option<u32>,
 }
 
@@ -98,29 +100,29 @@ impl fmt::Display for HandlerCall {
     }
 }
 
-/// Something that lines are about.
+/// An `events2` object: a resource, connection, device, peer-device or path.
 struct Object {
-    /// What it is and how it is called.
+    /// The object's type and the keys that identify it.
     identity: String,
     fields: Vec<Field>,
 }
 
-/// What is printed together: one value, or two that belong together; empty where there is nothing to say.
+/// One or more related values that are always printed together. An empty field is not printed.
 struct Field {
     text: String,
     is_counter: bool,
 }
 
 impl Object {
-    /// A line with everything.
+    /// Formats a line with all state fields, and with the counters if the options ask for them.
     fn whole(&self, action: &str, old: Option<&Self>, options: EventOptions) -> String {
         let with_counters = options.statistics || options.full;
         self.line(action, old, options, |at| with_counters || !self.fields[at].is_counter)
     }
 
-    /// A line with what has changed since; none if nothing has.
+    /// Formats a `change` line relative to `old`. Returns `None` if no state field has changed.
     fn change(&self, old: &Self, options: EventOptions) -> Option<String> {
-        // Both have the same fields in the same places.
+        // Both objects have the same fields at the same indexes.
         let changed = |at: usize| {
             let field = self.fields.get(at).filter(|field| !field.is_counter && !field.text.is_empty());
             field.is_some_and(|field| old.fields.get(at).is_none_or(|old| old.text != field.text))
@@ -149,11 +151,11 @@ impl Object {
     }
 }
 
-/// Values that `drbdsetup events2 --diff` prints without an arrow where they stay as they are.
+/// The keys that `drbdsetup events2 --diff` prints without an arrow when their value is unchanged.
 const ARROW_IF_CHANGED: [&str; 5] = ["backing_dev", "client", "open", "quorum", "peer-client"];
 
 impl Field {
-    /// Each value behind what it was, as `drbdsetup events2 --diff` prints them.
+    /// Formats each value as `key:old->new`, as `drbdsetup events2 --diff` does.
     fn since(&self, old: Option<&Self>) -> String {
         let mut before = old.map_or("", |old| &old.text).split(' ');
         let words = self.text.split(' ').map(|word| {
@@ -181,7 +183,7 @@ fn by_name(objects: &[Object]) -> BTreeMap<&str, &Object> {
     objects.iter().map(|object| (&*object.identity, object)).collect()
 }
 
-/// All objects, resources by name, in DRBD's order.
+/// Returns all objects in DRBD's order, with resources sorted by name.
 fn objects(resources: &[ResourceStatus]) -> Vec<Object> {
     let mut sorted: Vec<&ResourceStatus> = resources.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));
@@ -206,7 +208,7 @@ fn resource(status: &ResourceStatus) -> Object {
         fields: vec![
             state(format!("role:{}", status.role)),
             state(format!("suspended:{}", status.suspended.list())),
-            // There is no such mode here.
+            // shimai has no such mode.
             state("force-io-failures:no".into()),
             counter(format!("write-ordering:{}", status.write_ordering)),
             state(format!("may_promote:{} promotion_score:{}", yes_no(promotion.may_promote), promotion.score)),
@@ -241,7 +243,7 @@ fn device(name: &str, volume: &VolumeStatus) -> Object {
             state(format!("backing_dev:{}", volume.backing_dev.as_deref().unwrap_or("none"))),
             state(format!("disk:{} client:{}", volume.disk, yes_no(volume.client))),
             state(format!("open:{}", yes_no(volume.open))),
-            // None is asked for: a configuration that does is refused.
+            // DRBD's quorum is never enabled: a configuration that asks for it is refused.
             state("quorum:yes".into()),
             counter(format!(
                 "size:{} read:{} written:{} al-writes:{} bm-writes:{} upper-pending:{} lower-pending:{} al-suspended:no \
@@ -289,23 +291,23 @@ fn path(name: &str, peer: &PeerStatus, path: PathStatus) -> Object {
     }
 }
 
-/// Family, address and port; IPv6 in brackets.
+/// Formats an endpoint as family, address and port, with an IPv6 address in brackets.
 fn end(address: SocketAddr) -> String {
     let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
     format!("{family}:{address}")
 }
 
-/// How good a Primary this node would be, as DRBD 9 counts it.
+/// This node's suitability as Primary, computed as in DRBD 9.
 #[derive(Clone, Copy, Debug)]
 pub struct Promotion {
-    /// Current data is in reach, and no Primary.
+    /// Whether UpToDate data is reachable and no node is Primary.
     pub may_promote: bool,
-    /// The higher the better; 0 without such data.
+    /// The promotion score. Higher is better, and 0 means that no UpToDate data is reachable.
     pub score: usize,
 }
 
 impl Promotion {
-    /// Of this node.
+    /// Computes `may_promote` and the score for the local node.
     #[must_use]
     pub fn of(status: &ResourceStatus) -> Self {
         let fewest = status.volumes.iter().map(|volume| replicas(status, volume)).min().unwrap_or(0);
@@ -321,7 +323,7 @@ impl Promotion {
     }
 }
 
-/// On how many nodes in reach the volume's data are current.
+/// Counts the reachable nodes, including this one, on which the volume is UpToDate.
 fn replicas(status: &ResourceStatus, volume: &VolumeStatus) -> usize {
     let peers = status.peers.iter().filter_map(|peer| peer.volume(volume.number));
     let disks = peers.map(|peer| peer.peer_disk).chain([volume.disk]);
@@ -339,7 +341,7 @@ mod tests {
     const FULL: EventOptions = EventOptions { full: true, ..PLAIN };
     const DIFF: EventOptions = EventOptions { diff: true, ..PLAIN };
 
-    /// The lines between a pair and what it became.
+    /// Returns the event lines that result from applying `change` to the `pair()` sample.
     fn between(options: EventOptions, change: impl Fn(&mut ResourceStatus)) -> Vec<String> {
         let mut after = pair();
         change(&mut after);

@@ -1,14 +1,14 @@
-//! `status --json`: DRBD 9's keys in DRBD 9's order, and `io-backend`, `buffered` and `nbd` besides.
+//! Renders `status --json` with DRBD 9's keys in DRBD 9's order, plus `io-backend`, `buffered` and `nbd`.
 //!
-//! An array with one object a resource; the brackets and the commas between objects stand on lines of their own, which
-//! line-oriented readers rely on.
+//! The output is an array with one object per resource. The array's brackets and commas are on lines of their own,
+//! because line-oriented parsers rely on that.
 
 use super::{DaemonInfo, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
 use crate::model::state::ConnectionState;
 use core::net::SocketAddr;
 use serde::Serialize;
 
-/// The array, with a line feed at the end.
+/// Renders the resources as a JSON array, with a trailing line feed.
 #[must_use]
 pub fn json(resources: &[ResourceStatus]) -> String {
     json_with(resources, &DaemonInfo::default())
@@ -151,7 +151,7 @@ impl<'a> Connection<'a> {
     }
 }
 
-/// DRBD writes these keys with underscores.
+/// A connection's network path. DRBD writes these keys with underscores.
 #[derive(Serialize)]
 struct Path {
     this_host: End,
@@ -221,19 +221,20 @@ impl PeerDevice {
     }
 }
 
-/// What is known while a resync or verify runs. DRBD's raw marks are given as the two rates that come of them.
+/// The progress of a running resync or verify. Instead of DRBD's raw progress marks, it has the two rates derived from
+/// them.
 #[derive(Serialize)]
 #[serde(rename_all = "kebab-case")]
 struct SyncDetails {
-    /// Sectors.
+    /// The total amount, in sectors.
     rs_total: u64,
     rs_dt_start_ms: u64,
     rs_paused_ms: u64,
-    /// Sectors.
+    /// The amount that failed, in sectors.
     rs_failed: u64,
-    /// Sectors.
+    /// The amount with equal checksums, in sectors.
     rs_same_csum: u64,
-    /// KiB a second.
+    /// The target rate, in KiB per second.
     want: u64,
     #[serde(rename = "db1/dt1 [MiB/s]")]
     rate: f64,
@@ -261,7 +262,7 @@ impl SyncDetails {
     }
 }
 
-/// Rounded down, so that 100 means that nothing is left.
+/// Returns the percentage in sync, rounded down so that 100 means fully in sync.
 fn percent_in_sync(out_of_sync_kib: u64, size_kib: u64) -> f64 {
     if size_kib == 0 {
         return 0.0;

@@ -1,16 +1,16 @@
-//! The status in the format of `/proc/drbd`, which many a script reads.
+//! Renders the status in the format of `/proc/drbd`, which many scripts parse.
 //!
-//! One entry a volume, by minor number; DRBD 8.4 knows one peer, so the first one is shown. A gap in the minor numbers is
-//! an empty line.
+//! There is one entry per volume, sorted by minor number. DRBD 8.4 has only one peer, so the first peer is shown. A gap
+//! in the minor numbers is printed as an empty line.
 
 use super::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use std::fmt::Write as _;
 
-/// From this many KiB on, progress is counted in MiB.
+/// Progress is shown in MiB if the total exceeds this many KiB.
 const MEGABYTES_FROM_KIB: u64 = 4 << 20;
 
-/// The page, version first.
+/// Renders the whole `/proc/drbd` text, starting with the version lines.
 #[must_use]
 pub fn proc_drbd(resources: &[ResourceStatus]) -> String {
     let mut page = concat!(
@@ -66,8 +66,8 @@ fn entry(page: &mut String, resource: &ResourceStatus, volume: &VolumeStatus) {
     }
 }
 
-/// Six characters: running or suspended, three reasons to hold the resync (another resync, the peer, the operator),
-/// congestion, activity log suspended.
+/// Returns the six I/O flags: running or suspended, resync paused by a dependency, by the peer and by the operator,
+/// congestion, and activity log suspended.
 fn flags(resource: &ResourceStatus, peer: Option<&PeerStatus>, there: Option<&PeerVolumeStatus>) -> String {
     let held = there.map(|there| there.resync_suspended).unwrap_or_default();
     let mark = |is_set: bool, mark: char| if is_set { mark } else { '-' };
@@ -147,7 +147,7 @@ fn progress(page: &mut String, connection: ConnectionState, sync: SyncStatus) {
     );
 }
 
-/// With a comma after each three digits.
+/// Formats a number with commas as thousands separators.
 fn thousands(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::new();
@@ -169,7 +169,7 @@ mod tests {
     use super::super::samples::{pair, second_volume, syncing};
     use super::*;
 
-    /// Without the two lines of the version.
+    /// Renders `/proc/drbd` without the two version lines.
     fn body(resources: &[ResourceStatus]) -> String {
         proc_drbd(resources).split_inclusive('\n').skip(2).collect()
     }
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(body(&[pair()]), expected);
     }
 
-    /// As exporters do it: words of `KEY:VALUE`, a number with nothing behind the colon begins a device.
+    /// Parses the text as metrics exporters do: `KEY:VALUE` words, where a number with an empty value starts a device.
     #[test]
     fn an_exporter_reads_every_number() {
         let page = body(&[pair()]);

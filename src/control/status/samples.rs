@@ -1,4 +1,4 @@
-//! Statuses that the renderings are tested with.
+//! Sample statuses for the rendering tests.
 
 use super::{
     Parting, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus,
@@ -6,7 +6,7 @@ use super::{
 };
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// Primary and Secondary, both up to date, one volume.
+/// A connected Primary and Secondary with one volume, both UpToDate.
 pub(crate) fn pair() -> ResourceStatus {
     ResourceStatus {
         name: "data".into(),
@@ -69,7 +69,7 @@ pub(crate) fn pair() -> ResourceStatus {
     }
 }
 
-/// The pair with two volumes.
+/// The `pair` sample with a second volume.
 pub(crate) fn second_volume() -> ResourceStatus {
     let mut status = pair();
     let mut volume = status.volumes[0].clone();
@@ -81,7 +81,7 @@ pub(crate) fn second_volume() -> ResourceStatus {
     status
 }
 
-/// The pair while the peer's disk is being filled.
+/// The `pair` sample during a resync to the peer.
 pub(crate) fn syncing() -> ResourceStatus {
     let mut status = pair();
     let volume = &mut status.peers[0].volumes[0];

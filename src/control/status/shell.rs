@@ -1,12 +1,13 @@
-//! The status as assignments of a shell, as `sh-status` of DRBD 8.4 prints it: cluster agents evaluate that.
+//! Renders the status as shell variable assignments, like `sh-status` of DRBD 8.4. Resource agents evaluate this
+//! output.
 //!
-//! One block a volume, each ended by a call of the reader's function `_sh_status_process`. DRBD 8.4 knows one peer, so the
-//! first one is shown. Names are quoted where a shell would read more than a word.
+//! There is one block per volume, which ends with a call to the consumer's function `_sh_status_process`. DRBD 8.4 has
+//! only one peer, so the first peer is shown. Names are quoted if they contain characters that a shell would interpret.
 
 use super::{PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// All volumes, in the order of the resources.
+/// Renders one block of shell assignments per volume, in the order of `resources`.
 #[must_use]
 pub fn shell(resources: &[ResourceStatus]) -> String {
     let volumes = resources.iter().flat_map(|resource| resource.volumes.iter().map(move |volume| (resource, volume)));
@@ -45,7 +46,7 @@ fn flag(is_set: bool) -> String {
     if is_set { "1".to_owned() } else { String::new() }
 }
 
-/// A word that a shell takes as it is.
+/// Quotes a word if necessary, so that a shell reads it literally.
 fn quoted(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+._-".contains(&byte);
     if word.bytes().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }

@@ -1,4 +1,4 @@
-//! `status` as text, in the layout of DRBD's own tools.
+//! Renders `status` as text, in the layout of DRBD's own tools.
 //!
 //! ```text
 //! data role:Primary
@@ -7,28 +7,28 @@
 //!     replication:Established peer-disk:UpToDate
 //! ```
 //!
-//! What is as it should be is left out unless asked for. A line that would pass the width of the terminal goes on below,
-//! indented four columns deeper than it began.
+//! Fields with their normal value are omitted unless requested. A line that exceeds the terminal width wraps, with four
+//! more columns of indentation.
 
 use super::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus, yes_no};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use std::fmt::Display;
 
-/// Columns where the output is no terminal.
+/// The line width when the output is not a terminal.
 const WIDTH_DEFAULT: usize = 80;
-/// How much deeper a line goes on after a break.
+/// The extra indentation of a wrapped line.
 const CONTINUATION: usize = 4;
 
-/// How to render.
+/// Options for the text status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RenderOptions {
-    /// Everything, also what is as it should be; peers by their host names.
+    /// Show all fields, including those with their normal value, and show peers by host name.
     pub verbose: bool,
-    /// With counters.
+    /// Include counters.
     pub statistics: bool,
-    /// Columns of the terminal.
+    /// The terminal width in columns.
     pub width: usize,
-    /// With colours.
+    /// Use colours.
     pub color: bool,
 }
 
@@ -44,7 +44,7 @@ impl RenderOptions {
     }
 }
 
-/// The text, with a line feed after each line and an empty line after each resource.
+/// Renders the status text. Each line ends with a line feed, and each resource is followed by an empty line.
 #[must_use]
 pub fn text(resources: &[ResourceStatus], options: RenderOptions) -> String {
     if resources.is_empty() {
@@ -60,7 +60,7 @@ pub fn text(resources: &[ResourceStatus], options: RenderOptions) -> String {
     page.text
 }
 
-/// How a value looks to someone who looks for trouble.
+/// The severity of a value, which selects its colour.
 #[derive(Clone, Copy)]
 enum Tone {
     Plain,
@@ -69,7 +69,7 @@ enum Tone {
     Bad,
 }
 
-/// Text being laid out: items into lines, lines onto the page.
+/// The status text under construction. It tracks the column in order to wrap lines.
 struct Page {
     text: String,
     indent: usize,
@@ -174,7 +174,7 @@ impl Page {
 
     fn peer_volume(&mut self, volume: &PeerVolumeStatus, is_trivial: bool) {
         let is_off = volume.replication < ConnectionState::Connected;
-        // A number that nothing follows would look like something that was cut off.
+        // A volume number alone on its line would look like truncated output.
         let is_bare = is_off && volume.peer_disk == DiskState::Unknown && !is_trivial;
         self.begin(4);
         if !is_trivial {
@@ -216,7 +216,7 @@ impl Page {
         (self.indent, self.column) = (indent, 0);
     }
 
-    /// Ends the line; a line without an item never was.
+    /// Ends the current line. A line without items produces no output.
     fn end(&mut self) {
         if self.column > 0 {
             self.text.push('\n');
@@ -240,7 +240,7 @@ impl Page {
         self.paint(word, tone);
     }
 
-    /// Moves to where an item of that length begins: here, after a blank, or on the next line.
+    /// Writes the indentation, space or line break that must precede an item of width `columns`.
     fn place(&mut self, columns: usize) {
         if self.column == 0 {
             self.text.push_str(&" ".repeat(self.indent));

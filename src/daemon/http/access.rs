@@ -1,4 +1,4 @@
-//! Who may look, and who may act: names of hosts, and Basic authentication (RFC 7617).
+//! Access control for the HTTP port: the `Host` check, and Basic authentication (RFC 7617) for viewers and operators.
 
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +9,8 @@ use hyper::http::uri::Authority;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-/// Tries are not counted, since that would let strangers lock an operator out; so a password has to stand up to many.
+/// The minimum password length. Failed attempts are not limited, because that would let an attacker lock out an
+/// operator, so a password must withstand many guesses.
 const PASSWORD_CHARACTERS_MIN: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +31,7 @@ pub(super) struct User {
     pub(super) is_operator: bool,
 }
 
-/// Each with the digest of `NAME:PASSWORD`, so that all are compared in the same time.
+/// The HTTP users, each stored with the SHA-256 digest of `NAME:PASSWORD` so that comparisons take constant time.
 pub(super) struct Users(Vec<([u8; 32], User)>);
 
 impl Users {
@@ -57,7 +58,7 @@ impl Users {
         users.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Who has sent this `Authorization`.
+    /// Returns the user whose credentials match this `Authorization` header.
     pub(super) fn find(&self, header: &str) -> Option<User> {
         let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
         let shown = Sha256::digest(BASE64_STANDARD.decode(encoded.trim()).ok()?);
@@ -65,7 +66,10 @@ impl Users {
     }
 }
 
-/// A stranger's page can let its own name point at us, and then read us through its visitor's browser. It cannot do so with an address.
+/// Whether the `Host` header is an IP address, `localhost` or one of `names`.
+///
+/// This prevents DNS rebinding, where a hostile site points its own name at this node and reads from it through a
+/// visitor's browser. That is not possible with an IP address.
 pub(super) fn is_own_host<'a>(header: &str, names: impl Iterator<Item = &'a str>) -> bool {
     let Ok(authority) = header.parse::<Authority>() else { return false };
     let host = authority.host();

@@ -1,4 +1,4 @@
-//! The body of a response: bytes that are all there, or lines that a verb says as long as somebody reads them.
+//! An HTTP response body: either a complete buffer, or a verb's output lines, streamed for as long as the client reads.
 
 use std::convert::Infallible;
 use std::pin::Pin;

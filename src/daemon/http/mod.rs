@@ -1,13 +1,14 @@
-//! The ports for those who watch: HTTP, and HAProxy's agent-check.
+//! The monitoring ports: HTTP, and HAProxy's agent-check.
 //!
 //! ```text
 //! callers ─▶ (TLS) ─▶ hyper ─▶ routes ─▶ health checks: open to all
 //!                                     └▶ access: Host, password ─▶ page, report, metrics, events ─▶ operator, confirmed ─▶ actions
 //! ```
 //!
-//! Invariants: no request's body is read; a head is short and comes soon; nothing changes without an operator's password.
+//! Invariants: request bodies are never read. Request headers have a size limit and a timeout. Every change needs an
+//! operator's password.
 //!
-//! Not here: what the answers mean (`watch`).
+//! `watch` computes the contents of the responses.
 
 mod access;
 mod content;
@@ -35,15 +36,16 @@ use super::node::Node;
 use super::{callers, certificates, lookout};
 use crate::watch::check::agent_line;
 
-/// For a handshake, and for the head of each request.
+/// The timeout for the TLS handshake, and for the headers of each request.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Of a request's head; cookies that other services of the host have set come along.
+/// The maximum size of a request's headers. It leaves room for cookies set by other services on the same host.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Each stream of events looks at all resources five times a second.
+/// The maximum number of concurrent event streams. Each one polls all resources five times per second.
 const STREAMS_MAX: usize = 8;
-/// HAProxy says `agent-send` at once, or nothing.
+/// The timeout for the resource name in an agent-check. HAProxy sends its `agent-send` string immediately or not at
+/// all.
 const NAME_PATIENCE: Duration = Duration::from_millis(100);
-/// Longer than any resource's name.
+/// The read limit for the name in an agent-check. It exceeds the longest resource name.
 const NAME_BYTES_MAX: u64 = 256;
 
 pub(super) struct Gate {
@@ -52,7 +54,7 @@ pub(super) struct Gate {
     streams: Arc<Semaphore>,
 }
 
-/// What the files had when they were read last.
+/// The most recently loaded TLS configuration and users of the HTTP port.
 struct Secrets {
     tls: Option<Arc<ServerConfig>>,
     users: Option<Users>,
@@ -71,7 +73,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Gate {
-    /// Begins to serve the ports that are asked for.
+    /// Starts serving the HTTP and agent-check ports that are configured.
     pub(super) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
         let secrets = watch::Sender::new(Secrets::read(node.arguments())?);
         let gate = Arc::new(Self { node: Arc::clone(node), secrets, streams: Arc::new(Semaphore::new(STREAMS_MAX)) });

@@ -1,4 +1,5 @@
-//! From a request's head to its response. Paths are compared, and never name a file.
+//! Routes an HTTP request to its response. Request paths are only compared with constants, and never used as file
+//! names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +25,15 @@ type Refusal = (Code, String);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// The page: path, type, text.
+/// The static files of the status page: path, content type and contents.
 const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
     ("/page.js", "text/javascript; charset=utf-8", include_str!("page/page.js")),
 ];
 
-/// What the page may do: nothing that gives data up, and nothing that cannot be taken back. Name, verb, and words for the manager.
+/// The actions that the status page can run: name, verb, and arguments for the manager. None of them may discard data
+/// or be irreversible.
 const ACTIONS: &[(&str, Verb, &[&str])] = &[
     ("verify", Verb::Verify, &[]),
     ("pause-sync", Verb::PauseSync, &[]),
@@ -42,7 +44,8 @@ const ACTIONS: &[(&str, Verb, &[&str])] = &[
 ];
 const ACTION_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Repeats the target. No other site can have a browser send it.
+/// The request header that must repeat an action's target. It prevents CSRF, because another site cannot make a browser
+/// send it.
 const CONFIRM: &str = "shimai-confirm";
 
 pub(super) async fn answer(gate: &Gate, head: &Parts) -> Response {
@@ -100,7 +103,7 @@ async fn route(gate: &Gate, head: &Parts) -> Result<Response, Refusal> {
     }
 }
 
-/// Who asks; nobody in particular where there are no users.
+/// Checks the `Host` header and authenticates the request. Returns the user, or `None` if no users are configured.
 fn admit(gate: &Gate, head: &Parts) -> Result<Option<User>, Refusal> {
     let names = gate.node.arguments().http_host.iter().map(String::as_str).chain([gate.node.name()]);
     if !field(head, "host").is_some_and(|host| is_own_host(host, names)) {
@@ -148,7 +151,7 @@ async fn act(gate: &Gate, head: &Parts, action: &str) -> Result<Response, Refusa
     let known = ACTIONS.iter().find(|(name, ..)| *name == action);
     let (_, verb, words) = known.ok_or((Code::NOT_FOUND, "unknown action; /actions lists the actions".into()))?;
     let [target] = parameters(head, ["target"])?;
-    // The manager would take such a word for an option.
+    // The manager would parse such a target as an option.
     let target = target.filter(|it| !it.is_empty() && !it.starts_with('-') && !it.contains('='));
     let target = target.ok_or((Code::BAD_REQUEST, "target= must name a resource, a service or a node".into()))?;
     if field(head, CONFIRM) != Some(&target) {
@@ -168,7 +171,8 @@ fn field<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
     head.headers.get(name)?.to_str().ok()
 }
 
-/// One that is misspelt is refused: the answer would be to another question.
+/// Returns the values of the named query parameters. An unknown parameter is refused, because ignoring a typo would
+/// answer a different question.
 fn parameters<const N: usize>(head: &Parts, names: [&str; N]) -> Result<[Option<String>; N], Refusal> {
     let mut values = [const { None }; N];
     for (name, value) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
