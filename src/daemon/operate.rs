@@ -1,4 +1,4 @@
-//! Verbs that change something, each on one resource after another.
+//! Handles the verbs that change a resource's state, for one resource or for each in turn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,15 @@ use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::Command;
 use crate::replica::refusal::{Code, Refusal};
 
-/// How often to say how far something that is waited for has come.
+/// The interval between progress updates while a command waits.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// Ten seconds of them: two nodes that part on purpose meet again within a fraction of one.
+/// The number of retries during a planned reconnect, which add up to ten seconds. The reconnect normally takes less
+/// than one.
 const PARTING_RETRIES: u32 = 20;
-/// How long a resource may take to end in order before it is ended as it stands.
+/// The timeout for stopping a resource gracefully, after which it is stopped immediately.
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Carries out the verb on every resource that is meant. One that fails does not keep the others from their turn.
+/// Runs the verb on the named resource, or on all of them. A failure on one resource does not stop the others.
 pub(super) async fn every(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     if let Some(name) = &request.resource {
         return one(node, request, name, out).await;
@@ -41,7 +42,7 @@ pub(super) async fn every(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -
     Problem::of_several(problems)
 }
 
-/// `up`: with the configuration as it is when it is asked for.
+/// Handles `up`, using the configuration as it is at the time of the request.
 pub(super) async fn up(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     let config = Arc::new(node.config(request.options.config.as_deref())?);
     let volume = request.volume;
@@ -56,7 +57,7 @@ pub(super) async fn up(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> R
     .await
 }
 
-/// `down`.
+/// Handles `down` for one resource or for all.
 pub(super) async fn down(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
@@ -70,15 +71,16 @@ pub(super) async fn down(node: &Arc<Node>, request: &Request, out: &Arc<Out>) ->
     .await
 }
 
-/// Brings up what the daemon's own configuration has for this node.
+/// Brings up all resources that the daemon's own configuration defines for this node.
 pub(super) async fn up_all(node: &Arc<Node>) -> Result<(), Problem> {
     up(node, &Request::new(Verb::Up, None), &Arc::new(Out::unread())).await
 }
 
-/// Does something that changes what runs to each of these resources when its turn has come. Waiting for the turn ends with
-/// the asker; what has begun goes to its end.
+/// Runs `work` on each named resource while holding that resource's lock. If the client disconnects, waiting for a lock
+/// is cancelled, but work that has started runs to completion.
 ///
-/// All begin at once, so that one that hangs keeps nobody from its turn. Lines come in the order of the names.
+/// All resources start concurrently, so one that hangs does not block the others. Output is sent in the order of
+/// `names`.
 pub(super) async fn each_in_turn<F>(
     node: &Arc<Node>,
     request: &Request,
@@ -122,7 +124,7 @@ where
     Problem::of_several(problems)
 }
 
-/// Ends with its owner.
+/// A task that is aborted when this handle is dropped.
 struct Task(JoinHandle<Result<(), Problem>>);
 
 impl Drop for Task {
@@ -172,7 +174,8 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
     }
 }
 
-/// Under the manager the resync of an earlier volume begins with a new connection. What is refused meanwhile is tried again.
+/// Runs `attempt`, and retries it on failure if `may_part` is set. Under the cluster manager, the resync of an earlier
+/// volume starts with a reconnect, during which commands are refused.
 async fn across_parting<F: Future<Output = Result<(), Problem>>>(
     may_part: bool,
     attempt: impl Fn() -> F,
@@ -186,7 +189,7 @@ async fn across_parting<F: Future<Output = Result<(), Problem>>>(
     attempt().await
 }
 
-/// Without a size of its own the configured one counts, as it stands in the file now.
+/// Resizes one volume. If the request gives no size, the size from the current configuration file applies.
 async fn resize(node: &Node, running: &Running, volume: usize, request: &Request, out: &Out) -> Result<(), Problem> {
     let (name, number) = (running.name(), number(running, volume));
     let written = node.config(None).and_then(|config| node.resolve(&config, name)).ok();
@@ -217,7 +220,8 @@ async fn resize(node: &Node, running: &Running, volume: usize, request: &Request
     Ok(())
 }
 
-/// A resource goes down as a whole: a target with a volume is one that has no other.
+/// Refuses `down RESOURCE/VOLUME` unless that is the resource's only volume, because `down` applies to the whole
+/// resource.
 fn refuse_half_a_resource(node: &Node, name: &str, number: Option<u16>) -> Result<(), Problem> {
     let Some(number) = number else { return Ok(()) };
     let resource = match node.find(name) {
@@ -237,7 +241,7 @@ fn refuse_half_a_resource(node: &Node, name: &str, number: Option<u16>) -> Resul
     })
 }
 
-/// The machine's commands for a verb: one for the resource, or one for each volume.
+/// Translates a verb into replica commands: one for the resource, or one per volume.
 fn commands(request: &Request, volumes: &[usize]) -> Vec<Command> {
     let options = &request.options;
     let force = options.force;
@@ -266,7 +270,7 @@ fn commands(request: &Request, volumes: &[usize]) -> Vec<Command> {
     }
 }
 
-/// Brings a resource up, or of its disks only one volume's, and remembers why it did not come up.
+/// Brings a resource up, and records the error if that fails. With `volume`, only that volume's disk is attached.
 pub(super) async fn bring_up(
     node: &Node,
     config: &Config,
@@ -279,14 +283,14 @@ pub(super) async fn bring_up(
     result
 }
 
-/// The same for a resource that need not be what the configuration says.
+/// Like `bring_up`, but with a given resource definition, which may differ from the configuration.
 pub(super) async fn bring_up_as(node: &Node, config: &Config, wanted: &Resource, out: &Out) -> Result<(), Problem> {
     let result = run(node, config, wanted, None, out).await;
     node.remember_up(&wanted.name, &result);
     result
 }
 
-/// Runs the resource, attaches its disks and looks for its peer; what is done already is left alone.
+/// Starts the resource, attaches its disks and connects to its peer. Skips the steps that are already done.
 async fn run(node: &Node, config: &Config, wanted: &Resource, volume: Option<u16>, out: &Out) -> Result<(), Problem> {
     let running = match node.find(&wanted.name) {
         Some(running) if !running.is_finished() => running,
@@ -306,7 +310,7 @@ async fn run(node: &Node, config: &Config, wanted: &Resource, volume: Option<u16
     Ok(())
 }
 
-/// Volumes that have a disk in the configuration and none in use.
+/// Returns the indexes of the volumes that have a configured disk but are diskless.
 pub(super) fn to_attach(running: &Running, status: &ResourceStatus) -> Vec<usize> {
     let resource = running.resource();
     let is_diskless =
@@ -328,13 +332,13 @@ async fn attach(running: &Running, volume: usize, force: bool, out: &Out) -> Res
     running.attach_with(volume, force).await
 }
 
-/// Leaves the peer, lets the disks go and ends the resource's thread. Refused while an application has it open.
+/// Disconnects, detaches the disks and stops the resource's thread. Refused while an application has the resource open.
 pub(super) async fn bring_down(node: &Node, name: &str, out: &Out) -> Result<(), Problem> {
     let Some(running) = node.find(name) else { return known(node, name) };
     out.waits_for(format!("{name} to disconnect and detach its disks"));
     if !running.is_finished() {
         match running.command(Command::Down).await {
-            // Gone before it could answer, as somebody else wanted.
+            // `NotUp`: another request stopped the resource before it could reply.
             Ok(()) | Err(Problem::NotUp { .. }) => running.stop_gracefully().await?,
             Err(problem) => return Err(problem),
         }
@@ -344,21 +348,21 @@ pub(super) async fn bring_down(node: &Node, name: &str, out: &Out) -> Result<(),
     Ok(())
 }
 
-/// Does something that must not stop half-way when its asker stops waiting.
+/// Runs `work` in its own task, so that it completes even if the caller is cancelled.
 pub(super) async fn to_its_end(
     work: impl Future<Output = Result<(), Problem>> + Send + 'static,
 ) -> Result<(), Problem> {
     tokio::spawn(work).await.unwrap_or(Err(Problem::Interrupted))
 }
 
-/// What is not up is down already, if there is such a thing.
+/// Checks that the configuration defines the resource for this node. If so, `down` succeeds although it is not up.
 fn known(node: &Node, name: &str) -> Result<(), Problem> {
     let config = node.config(None)?;
     node.resolve(&config, name).map(|_| ())
 }
 
-/// Waits for the outcome of a command, says how far it has come, and gives up when it looks `hopeless` twice running: what
-/// was about to begin has begun by then.
+/// Waits for a command to complete, and reports progress. Gives up if `hopeless` returns a refusal on two consecutive
+/// polls; the second poll gives a pending transition time to start.
 async fn wait(
     running: &Running,
     command: Command,
@@ -397,7 +401,7 @@ fn with_cause(sentence: String, cause: Option<&str>) -> String {
     }
 }
 
-/// Nobody looks for the peer: what is waited for cannot come.
+/// Returns a refusal if the connection is StandAlone, because a wait for the peer could never end.
 fn alone(status: &ResourceStatus) -> Option<Refusal> {
     let is_alone = status.peers.iter().all(|peer| peer.connection == ConnectionState::StandAlone);
     let cause = status
@@ -417,7 +421,8 @@ fn alone(status: &ResourceStatus) -> Option<Refusal> {
     })
 }
 
-/// The volume needs a resync and none is under way: none will come by itself. A resync that is held counts as under way.
+/// Returns a refusal if the volume needs a resync but none is running, because none will start by itself. A paused
+/// resync counts as running.
 fn unsynced(status: &ResourceStatus, number: u16) -> Option<Refusal> {
     let volume = status.volumes.iter().find(|volume| volume.number == number)?;
     let connected = |peer: &PeerVolumeStatus| peer.number == number && peer.replication == ConnectionState::Connected;
@@ -446,7 +451,7 @@ fn unsynced(status: &ResourceStatus, number: u16) -> Option<Refusal> {
     })
 }
 
-/// Where a resource stands on its way to being connected and in sync.
+/// Builds a progress update for a resource that is connecting or resyncing.
 fn progress(status: &ResourceStatus, what: &str) -> Response {
     let syncing = |volume: &PeerVolumeStatus| volume.sync.is_some();
     let found = status.peers.iter().find_map(|peer| peer.volumes.iter().find(|v| syncing(v)).map(|v| (peer, v)));
@@ -457,7 +462,7 @@ fn progress(status: &ResourceStatus, what: &str) -> Response {
             ConnectionState::SyncTarget | ConnectionState::PausedSyncT => "from",
             _ => "to",
         };
-        // What is held has no speed, and nobody knows for how long.
+        // A paused resync has no rate and no time estimate.
         let is_held = volume.resync_suspended.any();
         let paused = if is_held { ", paused" } else { "" };
         return Response::Progress {
@@ -476,8 +481,8 @@ fn progress(status: &ResourceStatus, what: &str) -> Response {
     Response::Progress { sentence, percent: None, rate_bytes_per_s: None, seconds_left: None }
 }
 
-/// Ends every resource: in order if it goes within [`STOP_PATIENCE`], else as it stands. Until it has gone it can be looked
-/// at, and what holds it up can be let go.
+/// Stops every resource: gracefully if that takes less than [`STOP_PATIENCE`], otherwise immediately. A resource stays
+/// registered until it has stopped, so an operator can inspect it and unblock it.
 pub(super) async fn stop_all(node: &Node) {
     let _ = tokio::time::timeout(STOP_PATIENCE, node.all_started()).await;
     let mut stopping = tokio::task::JoinSet::new();
@@ -502,13 +507,13 @@ pub(super) async fn stop_all(node: &Node) {
     }
 }
 
-/// Asks for the end of the daemon and waits until nothing is left of its resources. An asker who does not wait so long ends
-/// only the waiting.
+/// Requests the daemon's shutdown and waits until all resources are down. The shutdown continues if the client stops
+/// waiting.
 pub(super) async fn shut_down(node: &Node, out: &Out) {
     out.waits_for("all resources to go down");
     let mut ending = node.ending.subscribe();
     node.ending.send_if_modified(|ending| std::mem::replace(ending, (*ending).max(Ending::Begun)) == Ending::No);
-    // The daemon holds the other end as long as it lives.
+    // This cannot fail, because the daemon holds the sender until it exits.
     let _ = ending.wait_for(|ending| *ending == Ending::Done).await;
 }
 

@@ -1,7 +1,8 @@
-//! `disk-options` and its like: options of a running resource, until the next `adjust` or the next start.
+//! Handles `disk-options` and the other `*-options` verbs, which override a running resource's options until the next
+//! `adjust` or restart.
 //!
-//! What was typed lies on top of the configuration as it stands in the file now, and only the section that the command is
-//! about is taken from there. So without any option the command takes what was typed before back.
+//! The overrides are applied on top of the current configuration file, from which only the verb's section is taken. So
+//! the command without any option removes the earlier overrides.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::control::refusal::ConfigurationRefusal;
 use crate::control::{Options, Request, Response, Verb};
 use crate::replica::refusal::{Code, Refusal};
 
-/// The options that the verb is about.
+/// Returns the group of options that the verb can set.
 fn settable(verb: Verb) -> Settable {
     match verb {
         Verb::NetOptions => Settable::Net,
@@ -27,7 +28,7 @@ fn settable(verb: Verb) -> Settable {
     }
 }
 
-/// Carries out one of these verbs.
+/// Handles one of the `*-options` verbs, for one resource or for all.
 pub(super) async fn change(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
@@ -67,7 +68,7 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &Out) -> Re
     Ok(())
 }
 
-/// What counts from now on, of what was typed before and what is typed now.
+/// Merges the request's options into the earlier overrides, and returns the overrides that now apply.
 fn typed(mut before: Vec<Typed>, of: Settable, volume: Option<u16>, options: &Options) -> Vec<Typed> {
     let is_meant = |typed: &Typed| typed.of == of && volume.is_none_or(|only| typed.volume == Some(only));
     if options.defaults || options.set.is_empty() {
@@ -76,14 +77,14 @@ fn typed(mut before: Vec<Typed>, of: Settable, volume: Option<u16>, options: &Op
     if options.defaults {
         before.extend(Typed::defaults(of, volume));
     }
-    // One that is typed again and again is kept once.
+    // Keep only the latest value of an option that is set repeatedly.
     before.retain(|typed| !is_meant(typed) || !options.set.contains_key(&typed.name));
     let set = options.set.iter();
     before.extend(set.map(|(name, value)| Typed { of, volume, name: name.clone(), value: value.clone() }));
     before
 }
 
-/// What runs, with the options that the command is about as they are wanted.
+/// Returns the running definition `now`, with only the options of group `of` taken from `wanted`.
 fn only(of: Settable, now: &Resource, wanted: &Resource) -> Resource {
     let mut target = now.clone();
     if of == Settable::Resource {
@@ -99,7 +100,7 @@ fn only(of: Settable, now: &Resource, wanted: &Resource) -> Resource {
                     volume.options = found.map_or_else(|| volume.options.clone(), |wanted| wanted.options.clone());
                 }
                 if of == Settable::Disk {
-                    // It may be written with the disks.
+                    // `fencing` may be written in the `disk` section.
                     peer.net.fencing = wanted.net.fencing;
                 }
             }
@@ -115,7 +116,8 @@ fn only(of: Settable, now: &Resource, wanted: &Resource) -> Resource {
     target
 }
 
-/// What needs more than a word to the running resource is for `adjust`, which has the files of both nodes behind it.
+/// Refuses a change that needs a restart or a reconnect. Such changes must go through `adjust`, which uses the
+/// configuration files of both nodes.
 fn refuse(now: &Resource, wanted: &Resource) -> Result<(), Problem> {
     let moved = adjust::has_moved(now, wanted).then_some("an address");
     let Some(what) = adjust::needs_restart(now, wanted).or(moved) else { return Ok(()) };

@@ -1,6 +1,7 @@
-//! The manager knows nodes by name and volumes by number, a replica knows both by their places: what one says, in the other's words.
+//! Translates between the cluster manager and a replica. The manager identifies nodes by name and volumes by number,
+//! while a replica identifies both by index.
 //!
-//! Nothing here waits or does I/O, so the simulator joins the two machines by the same code.
+//! This module neither blocks nor does I/O, so the simulator connects the two state machines with the same code.
 
 use std::collections::BTreeMap;
 
@@ -11,35 +12,36 @@ use crate::model::state::DiskState;
 use crate::replica::event::{Command, Event};
 use crate::replica::{Expectation, Grant, Precedence, TenureFacts, VolumeTenure};
 
-/// Of one resource on one node, in the order of its configuration.
+/// The node names and volume numbers of one resource on one node, in configuration order.
 #[derive(Clone, Debug, Default)]
 pub struct Places {
     /// This node's name.
     pub node: String,
-    /// The others'.
+    /// The peers' names.
     pub peers: Vec<String>,
     /// The volumes' numbers.
     pub volumes: Vec<u16>,
 }
 
-/// What carries an order out.
+/// The action on a local resource that carries out an order from the cluster manager.
 #[derive(Debug)]
 pub enum Deed {
-    /// The resource is run, attached and connected.
+    /// Start the resource, attach its disks and connect.
     Up {
-        /// Whether grants say who writes.
+        /// Whether grants control promotion.
         has_grants: bool,
     },
-    /// It is brought down.
+    /// Bring the resource down.
     Down,
-    /// It hears this, which has no answer.
+    /// Send this event to the replica. There is no reply.
     Tell(Event),
-    /// It is asked this, once: the manager tries again while the grant lasts, and a try of ours could come after its end.
+    /// Send this command to the replica once. The manager retries while the grant is valid; a local retry could run
+    /// after the grant has ended.
     Command(Command),
 }
 
 impl Deed {
-    /// Nothing is connected to a resource that is down, and nobody uses it.
+    /// Whether the action is trivially satisfied by a resource that is down, which has no connection and no users.
     #[must_use]
     pub fn holds_when_down(&self) -> bool {
         matches!(self, Self::Command(Command::Part { .. } | Command::StepDown | Command::Abdicate))
@@ -47,7 +49,7 @@ impl Deed {
 }
 
 impl Places {
-    /// What an order means to the replica.
+    /// Translates an order from the manager into an action on the replica.
     #[must_use]
     pub fn deed(&self, order: Order) -> Deed {
         match order {
@@ -65,7 +67,7 @@ impl Places {
         }
     }
 
-    /// What a replica's state means to the manager.
+    /// Translates a replica's state into the facts that the manager uses.
     #[must_use]
     pub fn facts(&self, facts: &TenureFacts) -> Facts {
         let volumes = facts.volumes.iter().map(|it| (it.number, volume(it))).collect();
@@ -111,7 +113,7 @@ fn volume(volume: &VolumeTenure) -> Volume {
         is_current: volume.disk == DiskState::UpToDate,
         is_inconsistent: volume.disk == DiskState::Inconsistent,
         is_mirrored: volume.is_connected && volume.peer_disk == DiskState::UpToDate,
-        // A node without a disk has no copy, though it is there.
+        // A diskless peer is connected, but it has no copy of the data.
         is_connected: volume.is_connected && volume.peer_disk >= DiskState::Inconsistent,
         generation: volume.generation.map(GenerationId::masked),
         ancestors: volume.ancestors.map(GenerationId::masked),

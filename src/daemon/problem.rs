@@ -1,4 +1,4 @@
-//! What can go wrong with an operator's request, and how it is answered.
+//! The errors of admin requests, and their responses and exit codes.
 
 use crate::control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
 use crate::control::{Response, Verb};
@@ -8,99 +8,99 @@ use crate::replica::refusal::{Code, Refusal};
 use super::identifiers::ReadError;
 use super::settings::SettingsError;
 
-/// Exit code: wrong usage, an unknown resource.
+/// The exit code for a usage error or an unknown resource.
 const EXIT_USAGE: i32 = 1;
-/// Exit code of a wait that ended without what it waited for.
+/// The exit code of a wait command that timed out.
 const EXIT_WAITED: i32 = 5;
-/// Exit code: it could not be tried.
+/// The exit code of a request that could not be attempted.
 const EXIT_EXECUTION: i32 = 20;
 
-/// Why a request was not carried out.
+/// The reason why an admin request failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Problem {
-    /// The machine's rules do not allow it.
+    /// The replica state machine refused the request.
     #[error("{0}")]
     Refused(Refusal),
-    /// The resource cannot be run or reached.
+    /// The resource's engine cannot be started or reached.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// There is no configuration to read.
+    /// The configuration cannot be read.
     #[error("{sentence}")]
     NoConfiguration {
-        /// Which file, and why.
+        /// A message that names the file and the cause.
         sentence: String,
     },
-    /// The configuration has faults.
+    /// The configuration has errors.
     #[error("{sentence}")]
     Configuration {
-        /// Where and why.
+        /// A message with the position and cause of the errors.
         sentence: String,
     },
-    /// The configuration says something that is not served.
+    /// The configuration uses an unsupported feature.
     #[error("{sentence}")]
     NotServed {
-        /// What.
+        /// A message that names the feature.
         sentence: String,
     },
     /// There is no such resource or volume.
     #[error("{sentence}")]
     Unknown {
-        /// Which one, and which there are.
+        /// A message that names what was requested and what exists.
         sentence: String,
     },
-    /// There is no such resource, said in the words of `drbdadm status`.
+    /// There is no such resource. The message is that of `drbdadm status`.
     #[error("No such resource")]
     NoSuchResource,
-    /// The resource is configured and not running.
+    /// The resource is configured but not running.
     #[error("{name} is not up on this node")]
     NotUp {
-        /// Which one.
+        /// The resource name.
         name: String,
     },
-    /// The resource's thread has ended by itself.
+    /// The resource's thread exited unexpectedly.
     #[error("the thread of {name} exited unexpectedly, so {name} is not served; see the daemon's log")]
     Ended {
-        /// Which one.
+        /// The resource name.
         name: String,
     },
-    /// The daemon is about to end.
+    /// The daemon is shutting down.
     #[error("shimaid is shutting down and brings up no more resources")]
     Ending,
-    /// What did the work is gone.
+    /// The task that ran the request panicked or was cancelled.
     #[error("the operation was aborted; see the daemon's log")]
     Interrupted,
     /// Metadata cannot be read.
     #[error(transparent)]
     Metadata(#[from] ReadError),
-    /// A system call.
+    /// A system call failed.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was attempted.
+        /// The operation that failed.
         action: String,
-        /// Why not.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The deadline.
+    /// The request's timeout expired.
     #[error("timed out after {seconds:.0} s; waited for: {waited_for}")]
     Deadline {
-        /// How long.
+        /// The time waited, in seconds.
         seconds: f64,
-        /// For what.
+        /// What the request was waiting for.
         waited_for: String,
-        /// Whether it was asked to wait.
+        /// The request's verb. Wait verbs have their own exit code.
         verb: Verb,
     },
-    /// The cluster manager has not done it.
+    /// A cluster command failed or was refused.
     #[error("{sentence}")]
     Cluster {
-        /// Why.
+        /// The error message.
         sentence: String,
-        /// Whether it is only a matter of what was typed.
+        /// Whether this is a usage error.
         is_usage: bool,
-        /// The command that helps, without the program's name.
+        /// The suggested next command, without the program name.
         next: Option<String>,
     },
-    /// Several resources, several answers.
+    /// The errors of a request on several resources, each with the resource's name.
     #[error("{}", told_together(.0))]
     Several(Vec<(String, Problem)>),
 }
@@ -117,12 +117,12 @@ impl From<SettingsError> for Problem {
     }
 }
 
-/// Whether somebody else listens where peers would connect.
+/// Whether the error means that the replication address is already in use.
 fn is_address_in_use(error: &EngineError) -> bool {
     matches!(error, EngineError::Listen(error) if error.is_in_use())
 }
 
-/// Each resource's complaint, and below it the command that helps.
+/// Formats each resource's error, followed by its suggested next command.
 fn told_together(problems: &[(String, Problem)]) -> String {
     let mut lines = vec![format!("{} resources failed", problems.len())];
     for (name, problem) in problems {
@@ -136,7 +136,7 @@ fn told_together(problems: &[(String, Problem)]) -> String {
 }
 
 impl Problem {
-    /// What went wrong with several resources, if anything did.
+    /// Combines the errors of several resources. Returns `Ok` if there are none.
     pub(super) fn of_several(problems: Vec<(String, Problem)>) -> Result<(), Self> {
         if problems.is_empty() { Ok(()) } else { Err(Self::Several(problems)) }
     }
@@ -168,7 +168,7 @@ impl Problem {
         }
     }
 
-    /// The line that ends the answer.
+    /// Converts the error into the final response of a reply.
     pub(super) fn response(&self) -> Response {
         if let Self::Several(problems) = self
             && let [(name, problem)] = &problems[..]

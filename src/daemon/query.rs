@@ -1,4 +1,4 @@
-//! Verbs that only look.
+//! Handles the read-only verbs.
 
 use super::cluster;
 use super::cluster_advice;
@@ -12,7 +12,7 @@ use crate::control::{Request, Response, Verb};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::why::{self, Explanation};
 
-/// The whole state as values.
+/// Handles `status`: sends the structured status of the requested resources, and the cluster status if requested.
 pub(super) async fn status(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     if let Some(name) =
         request.resource.as_deref().filter(|name| request.options.with_cluster && node.find(name).is_none())
@@ -44,13 +44,13 @@ pub(super) async fn status(node: &Node, request: &Request, out: &Out) -> Result<
         match running.status().await {
             Ok(status) => statuses.push(only(status, request.volume)),
             Err(problem) if request.resource.is_some() => return Err(problem),
-            // It went down in between. A thread that has ended unasked is told of as long as it is among what is up.
+            // The resource went down in the meantime. A thread that died is reported while it is still registered.
             Err(Problem::NotUp { .. }) => {}
             Err(problem) => problems.extend(node.find(&name).map(|_| (name, problem))),
         }
     }
     let warnings = if request.options.with_cluster { differences::status_lines(&statuses) } else { Vec::new() };
-    // That nothing is there is said where nothing is there; an arbiter never has anything.
+    // Send an empty status only if there is nothing else to report. An arbiter never has resources.
     if !statuses.is_empty() || (problems.is_empty() && !has_picture) {
         let notes =
             if request.options.with_cluster { store_notes(node, &statuses, request.volume).await } else { None };
@@ -81,7 +81,7 @@ async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u1
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
-/// The part of a status that is about one volume, if one was named.
+/// Restricts a status to one volume, if `number` is given.
 fn only(mut status: ResourceStatus, number: Option<u16>) -> ResourceStatus {
     if let Some(number) = number {
         status.volumes.retain(|volume| volume.number == number);
@@ -90,7 +90,7 @@ fn only(mut status: ResourceStatus, number: Option<u16>) -> ResourceStatus {
     status
 }
 
-/// `role`, `cstate` and `dstate`: a line for each that is meant.
+/// Handles `role`, `cstate` and `dstate`: prints one line per selected resource or volume.
 pub(super) async fn states(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
@@ -112,7 +112,7 @@ pub(super) async fn states(node: &Node, request: &Request, out: &Out) -> Result<
     Ok(())
 }
 
-/// Roles belong to the resource, the other states to each volume.
+/// Formats one line per resource for `role`, and one line per volume for `cstate` and `dstate`.
 fn state_lines(verb: Verb, status: &ResourceStatus, number: Option<u16>) -> Vec<String> {
     let peer = status.peers.first();
     if verb == Verb::Role {
@@ -138,13 +138,13 @@ fn peer_disk(peer: Option<&PeerStatus>, number: u16) -> DiskState {
     peer.and_then(|peer| peer.volume(number)).map_or(DiskState::Unknown, |volume| volume.peer_disk)
 }
 
-/// Facts, rules and commands.
+/// Handles `why`: prints each notable fact, the rule that caused it, and the command to run next.
 pub(super) async fn why(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     if let Some(name) = request.resource.as_deref().filter(|_| request.volume.is_none())
         && let Some(placement) = cluster::why(node, name).await
     {
         out.say(Response::Text(placement)).await;
-        // A service may be called like the volume that it looks after.
+        // A service may have the same name as the volume that it manages.
         let is_volume =
             node.find(name).is_some() || node.config(None).is_ok_and(|config| config.lookup(name).is_some());
         if !is_volume {
@@ -209,7 +209,7 @@ async fn say_cluster_warnings(node: &Node, name: Option<&str>, follows_placement
     true
 }
 
-/// It ran, and something went wrong that must not.
+/// Explains a resource whose thread died from an internal error.
 fn why_ended(name: &str) -> Explanation {
     Explanation {
         fact: Problem::Ended { name: name.to_owned() }.to_string(),
@@ -220,7 +220,7 @@ fn why_ended(name: &str) -> Explanation {
     }
 }
 
-/// Nothing runs: because nobody asked, or because it cannot.
+/// Explains why a resource is not up: it was never brought up, or it cannot be.
 fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanation, Problem> {
     let config = match node.config(None) {
         Ok(config) => config,
@@ -265,7 +265,7 @@ fn unusable_configuration(problem: &Problem) -> Explanation {
     }
 }
 
-/// For people.
+/// Formats explanations as the text output of `why`.
 fn page(name: &str, explanations: &[Explanation]) -> String {
     if explanations.is_empty() {
         return format!("{name}: all is well");

@@ -1,6 +1,6 @@
-//! `resync-after` must not come back to where it began: each would wait for the other for ever.
+//! Detects `resync-after` cycles, in which the volumes would wait for each other forever.
 //!
-//! Not here: who waits for whom while they run (`engine`).
+//! `engine` enforces the order at run time.
 
 use crate::config::{Resource, Volume};
 use crate::control::refusal::ConfigurationRefusal;
@@ -9,7 +9,7 @@ use crate::replica::settings::ResyncAfter;
 
 use super::settings::resync_after;
 
-/// Why a resource must not run beside what else is configured for this node.
+/// Returns a refusal if a volume of `wanted` forms a `resync-after` cycle with the resources configured for this node.
 pub(super) fn refusal(configured: &[Resource], wanted: &Resource) -> Option<Refusal> {
     let others = configured.iter().filter(|other| other.name != wanted.name);
     let all: Vec<(&Resource, &Volume)> =
@@ -21,7 +21,7 @@ pub(super) fn refusal(configured: &[Resource], wanted: &Resource) -> Option<Refu
     })
 }
 
-/// The way from a volume back to it.
+/// Follows `resync-after` from `start`. Returns the volume names along the path if it leads back to `start`.
 fn circle(all: &[(&Resource, &Volume)], start: (&Resource, &Volume)) -> Option<Vec<String>> {
     let name = |(resource, volume): (&Resource, &Volume)| format!("{}/{}", resource.name, volume.number);
     let mut places = vec![name(start)];

@@ -1,19 +1,21 @@
-//! `adjust --all-nodes`: the nodes of a resource change together, or none of them does.
+//! `adjust --all-nodes`: changes the configuration on all nodes of a resource, or on none.
 //!
 //! ```text
-//!  Prepare: each reads its own file ──▶ one refuses, or two disagree ──▶ Abort: nothing was touched
+//!  Prepare: each reads its own file ──▶ one refuses, or two disagree ──▶ Abort: nothing was changed
 //!     │
-//!  Apply: each changes, and waits for its peers ──▶ one fails ─────────▶ Abort: each runs what ran before
+//!  Apply: each changes, and waits for its peers ──▶ one fails ─────────▶ Abort: each rolls back
 //!     │
 //!  Commit
 //! ```
 //!
-//! The node on which it was typed asks, over the manager's connections: the change may break those of the resource. A node that hears no
-//! decision keeps the change only if its peers are there, so the link is never left broken for want of a message.
+//! The node that received the command coordinates. It uses the manager's connections, because the change may break the
+//! resource's own. A node that receives no decision keeps the change only if its peers are connected, so a lost message
+//! never leaves the link broken.
 //!
-//! Invariant: nobody has the resource's turn while waiting for others; the manager can stop it at any time.
+//! Invariant: no node holds the resource's lock while it waits for other nodes, so the manager can stop the resource at
+//! any time.
 //!
-//! Not here: files. They are the operator's, and are neither copied nor put back.
+//! The configuration files belong to the operator, and are neither copied nor restored.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -35,13 +37,14 @@ use crate::control::{Request, Response, Verb};
 use crate::manager::ROLLOUT;
 use crate::manager::consensus::{Call, Consensus};
 
-/// How long peers have to find each other, if nobody says it: more than twice DRBD's `connect-int`.
+/// The default timeout for peers to reconnect: more than twice DRBD's `connect-int`.
 const TRIAL_DEFAULT: Duration = Duration::from_secs(30);
 
-/// How long a node may take for what waits for no peer; its disks have ten seconds to answer.
+/// The timeout for a phase, excluding any wait for peers. It covers the ten seconds that a node's disks have to
+/// respond.
 const PHASE_MAX: Duration = Duration::from_secs(15);
 
-/// An abort may come while the phase before it has not been taken up.
+/// The capacity of a participant's phase queue. An abort can arrive before the previous phase was dequeued.
 const PHASES_WAITING_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,10 +55,10 @@ enum Phase {
     Abort,
 }
 
-/// What a node is asked.
+/// The coordinator's request to a node to run one phase of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Question {
-    /// Tells this rollout from others that the same node asks for.
+    /// Distinguishes this rollout from others with the same coordinator.
     id: u64,
     resource: String,
     patience: Duration,
@@ -66,11 +69,11 @@ struct Question {
 #[derive(Debug, Serialize, Deserialize)]
 struct Prepared {
     steps: Vec<String>,
-    /// By peer: options that both must have alike.
+    /// For each peer, the options that must be equal on both nodes.
     terms: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// `adjust --all-nodes`, also with `--dry-run`.
+/// Handles `adjust --all-nodes`, with or without `--dry-run`.
 pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     let consensus = cluster::manager(node).await?.consensus().clone();
     let config = node.config(None)?;
@@ -80,13 +83,13 @@ pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) 
         let nodes = wanted.peers.into_iter().map(|peer| peer.name).chain([wanted.me.name]).collect();
         let question = Question { id: crate::io::clock::now().as_nanos(), resource, patience, phase: Phase::Prepare };
         let rollout = Rollout { consensus: consensus.clone(), nodes, question, out: Arc::clone(out) };
-        // The operator's own connection may be what the change breaks.
+        // Run to completion, because the change may break the operator's own connection.
         operate::to_its_end(rollout.run(request.verb == Verb::AdjustPlan)).await?;
     }
     Ok(())
 }
 
-/// The side that asks.
+/// The coordinator of a rollout.
 struct Rollout {
     consensus: Consensus,
     nodes: Vec<String>,
@@ -100,7 +103,7 @@ impl Rollout {
         let refuse = |sentence| Problem::Cluster { sentence, is_usage: false, next };
         let prepared = self.prepare().await;
         if prepared.is_err() || only_looks {
-            // Who does not hear it forgets by itself.
+            // A node that misses the abort times out by itself.
             let _ = self.ask_all(Phase::Abort).await;
             return prepared.map_err(|why| refuse(format!("{why}; nothing was changed")));
         }
@@ -116,7 +119,7 @@ impl Rollout {
         }))
     }
 
-    /// Shows what each would do, and that it goes together.
+    /// Runs the prepare phase: prints each node's steps, and checks that the nodes' options are compatible.
     async fn prepare(&self) -> Result<(), String> {
         let mut all = BTreeMap::new();
         for (node, answer) in self.ask_all(Phase::Prepare).await? {
@@ -129,7 +132,8 @@ impl Rollout {
         disagreement(&all).map_or(Ok(()), Err)
     }
 
-    /// All at once, since each may wait for the others. The answers by node, or what went wrong on any of them.
+    /// Sends a phase to all nodes concurrently, because each may wait for the others. Returns the replies by node, or
+    /// the errors of all nodes that failed.
     async fn ask_all(&self, phase: Phase) -> Result<BTreeMap<String, Vec<u8>>, String> {
         self.out.waits_for(format!("{} to finish the phase {phase:?}", self.nodes.join(" and ")));
         let body = serde_json::to_vec(&Question { phase, ..self.question.clone() }).expect("it has no maps");
@@ -144,10 +148,11 @@ impl Rollout {
     }
 }
 
-/// What two nodes compare when they meet. A connection that stands survives a difference, so no trial would show it.
+/// Returns the options that two nodes compare in their handshake. An established connection survives a mismatch, so a
+/// trial would not reveal one.
 fn terms(own: &str, peer: &Peer) -> BTreeMap<String, String> {
     let net = &peer.net;
-    // One node's `discard-local` is the other one's `discard-remote`.
+    // One node's `discard-local` corresponds to the other's `discard-remote`.
     let without_primary = match net.after_sb_0pri.as_str() {
         "discard-local" => own,
         "discard-remote" => &peer.name,
@@ -165,7 +170,7 @@ fn terms(own: &str, peer: &Peer) -> BTreeMap<String, String> {
     rows.into_iter().map(|(name, value)| (name.to_owned(), format!("{value:?}"))).collect()
 }
 
-/// Names the option and not its values: it may be a secret.
+/// Describes the first option on which two nodes disagree. The values are omitted, because they may be secret.
 fn disagreement(all: &BTreeMap<String, Prepared>) -> Option<String> {
     let mut ends = all.iter().flat_map(|(node, prepared)| prepared.terms.iter().map(move |end| (node, end)));
     ends.find_map(|(node, (peer, ours))| {
@@ -175,14 +180,15 @@ fn disagreement(all: &BTreeMap<String, Prepared>) -> Option<String> {
     })
 }
 
-/// A rollout that this node takes part in.
+/// A rollout in which this node participates.
 struct Part {
-    /// Who asks, and its number for it.
+    /// The coordinator's name, and its id for the rollout.
     id: (String, u64),
     phases: mpsc::Sender<(Phase, Call)>,
 }
 
-/// Answers those who ask, until the manager ends. A resource is in one rollout at a time.
+/// Serves rollout, NBD port and volume definition requests from members until the manager stops. A resource is in at
+/// most one rollout at a time.
 pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<Call>) {
     let mut parts: BTreeMap<String, Part> = BTreeMap::new();
     while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
@@ -213,19 +219,19 @@ pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<
     }
 }
 
-/// The side that is asked.
+/// A node's side of a rollout, which runs the phases that the coordinator requests.
 struct Participant {
     node: Arc<Node>,
     question: Question,
     phases: mpsc::Receiver<(Phase, Call)>,
-    /// Who waits for the end of this phase.
+    /// The coordinator's call that awaits the result of the current phase.
     asked: Option<Call>,
 }
 
 impl Participant {
     async fn run(mut self) {
         let outcome = self.take_part().await;
-        // Who has heard the last answer may begin the next rollout.
+        // Close before replying, because the coordinator may start the next rollout as soon as it has the reply.
         self.phases.close();
         self.answer(outcome.map(|()| Vec::new()));
     }
@@ -251,7 +257,8 @@ impl Participant {
         }
         let is_good = outcome.is_ok();
         self.answer(outcome.map(|()| Vec::new()));
-        // Who has failed knows the decision; the others may hear it only when the slowest one has answered.
+        // A node that failed already knows the decision. The others may receive it only after the slowest node has
+        // replied.
         let limit = if is_good { patience + 2 * PHASE_MAX } else { Duration::ZERO };
         let stays = match self.next_phase(limit).await {
             Some(phase) => phase == Phase::Commit,

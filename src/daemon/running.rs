@@ -1,4 +1,5 @@
-//! One running resource, as the control side sees it: commands that are awaited, and given up when nobody waits any more.
+//! The control side's async interface to one running resource. Dropping a command's future tells the resource to
+//! abandon the command.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,13 +26,14 @@ use crate::replica::{DifferenceRequest, Differences};
 use super::problem::Problem;
 use super::{attach, node_ids};
 
-/// How often a command that met a transient state is tried; with the pause, four seconds.
+/// The number of attempts for a command that is refused because of a transient state. With the pauses, they take four
+/// seconds.
 const TRIES: u32 = 20;
-/// The same if somebody uses a volume: a client may have gone just now, and that is not noticed yet.
+/// The number of attempts if a volume is in use. A client may have just disconnected without being noticed yet.
 const TRIES_IN_USE: u32 = 3;
 /// How long to wait before the next try.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How often to look whether a thread has ended. (A thread cannot be awaited.)
+/// The polling interval for a thread's exit, which cannot be awaited.
 const END_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A resource that is up.
@@ -40,16 +42,16 @@ pub(super) struct Running {
     handle: ResourceHandle,
     state_dir: Option<PathBuf>,
     configured: Mutex<Configured>,
-    /// Somebody wants the thread to end: that it has is no accident then.
+    /// Whether a stop was requested, so that the thread's exit is expected.
     is_stopping: AtomicBool,
 }
 
-/// What of the configuration can change while a resource runs.
+/// The configuration of a running resource, which can change while it runs.
 #[derive(Debug)]
 struct Configured {
-    /// What it runs with.
+    /// The configuration in effect.
     used: Resource,
-    /// What it was told last: what an attach begins with counts from the next attach on.
+    /// The configuration most recently sent to the replica. Its attach-time options take effect at the next attach.
     told: Resource,
     /// Options that an operator has set since the last `adjust`.
     typed: Vec<Typed>,
@@ -66,7 +68,8 @@ impl Running {
         Ok(Self { handle, state_dir, configured, is_stopping: AtomicBool::new(false) })
     }
 
-    /// The machine was given other options. Volumes in `attached` keep until their next attach what an attach begins with.
+    /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
+    /// their next attach.
     pub(super) fn was_told(&self, told: Resource, attached: &[usize]) {
         let mut configured = self.configured();
         let before = std::mem::replace(&mut configured.used, told.clone());
@@ -83,12 +86,12 @@ impl Running {
         self.configured().typed.clone()
     }
 
-    /// These lie on top of the configuration now.
+    /// Replaces the operator's option overrides.
     pub(super) fn keep_typed(&self, typed: Vec<Typed>) {
         self.configured().typed = typed;
     }
 
-    /// A disk was attached, with what the machine was told last.
+    /// Records that a disk was attached, so the volume's most recently sent options are now in effect.
     pub(super) fn was_attached(&self, index: usize) {
         let mut configured = self.configured();
         let Configured { used, told, .. } = &mut *configured;
@@ -97,7 +100,7 @@ impl Running {
         }
     }
 
-    /// A volume has the size that is configured, or as much as there is room for.
+    /// Records a volume's configured size after a resize. 0 means as large as the disks allow.
     pub(super) fn was_resized(&self, index: usize, size_sectors: u64) {
         let mut configured = self.configured();
         let Configured { used, told, .. } = &mut *configured;
@@ -120,17 +123,17 @@ impl Running {
         self.handle.io_backend()
     }
 
-    /// What it runs with.
+    /// Returns the configuration in effect.
     pub(super) fn resource(&self) -> Resource {
         self.configured().used.clone()
     }
 
-    /// The indexes of the volumes that are meant.
+    /// Returns the index of volume `number`, or of all volumes if it is `None`.
     pub(super) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, Problem> {
         volumes(&self.configured().used, number)
     }
 
-    /// Has the machine carry out a command; a transient state is waited out.
+    /// Runs a command on the replica, and retries while it is refused because of a transient state.
     pub(super) async fn command(&self, command: Command) -> Result<(), Problem> {
         self.retry(|answer| self.handle.command(command.clone(), answer)).await
     }
@@ -173,19 +176,20 @@ impl Running {
         self.outcome(id, outcome).await
     }
 
-    /// The same, but the command is on its way when this returns: nothing that is said later overtakes it.
+    /// Sends a command without retries, and returns a future for its result. The command is queued before this returns,
+    /// so later messages cannot overtake it.
     pub(super) fn begin_command(self: Arc<Self>, command: Command) -> impl Future<Output = Result<(), Problem>> {
         let (answer, outcome) = channel();
         let id = self.handle.command(command, answer).map_err(|error| self.unreachable(error));
         async move { self.outcome(id?, outcome).await }
     }
 
-    /// What the cluster manager says.
+    /// Sends an event from the cluster manager to the replica.
     pub(super) fn tell(&self, event: Event) -> Result<(), Problem> {
         self.handle.tell(event).map_err(|error| self.unreachable(error))
     }
 
-    /// Between which addresses connections are made, and how, from the next one on.
+    /// Sets the addresses and socket options for future peer connections.
     pub(super) async fn tune(&self, peers: Vec<PeerAddresses>) -> Result<(), Problem> {
         let (answer, outcome) = channel();
         self.handle.tune(peers, answer).map_err(|error| self.unreachable(error))?;
@@ -238,7 +242,8 @@ impl Running {
         result.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
     }
 
-    /// Why the thread does not answer: it takes no more messages once it has ended.
+    /// Converts an engine error. If the thread has exited, the result says whether that was requested (`NotUp`) or not
+    /// (`Ended`).
     fn unreachable(&self, error: EngineError) -> Problem {
         match error {
             EngineError::NotRunning if self.is_stopping() => Problem::NotUp { name: self.name().to_owned() },
@@ -247,7 +252,7 @@ impl Running {
         }
     }
 
-    /// How the resource looks.
+    /// Returns the resource's status.
     pub(super) async fn status(&self) -> Result<ResourceStatus, Problem> {
         let (sender, receiver) = oneshot::channel();
         let asked = self.handle.status(Box::new(move |status| drop(sender.send(status))));
@@ -273,7 +278,7 @@ impl Running {
         receiver
     }
 
-    /// What there is of a split brain, with at most so many ranges of each volume.
+    /// Returns the split-brain report, with at most `ranges_max` ranges per volume.
     pub(super) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, Problem> {
         let (sender, receiver) = oneshot::channel();
         let asked = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
@@ -316,7 +321,7 @@ impl Running {
         let _ = self.handle.observe(notify);
     }
 
-    /// Exports the image that a volume's snapshot keeps, or ends that.
+    /// Starts exporting a volume's undo snapshot if `show` is set, and otherwise stops the export.
     pub(super) async fn undo(&self, volume: usize, show: bool) -> Result<(), Problem> {
         let (answer, outcome) = channel();
         self.handle.undo(volume, show, answer).map_err(|error| self.unreachable(error))?;
@@ -342,12 +347,12 @@ impl Running {
         self.handle.release_images(id).map_err(|error| self.unreachable(error))
     }
 
-    /// Lets clients go, demotes, disconnects, detaches and ends the thread.
+    /// Disconnects the clients, demotes, disconnects from the peer, detaches and stops the thread.
     pub(super) async fn stop_gracefully(&self) -> Result<(), Problem> {
         self.is_stopping.store(true, Ordering::SeqCst);
         let (answer, outcome) = channel();
         self.handle.stop_gracefully(answer)?;
-        // Without an answer it has ended at somebody else's word.
+        // No reply means that another request has already stopped the thread.
         if let Ok(Err(refusal)) = outcome.await {
             self.is_stopping.store(false, Ordering::SeqCst);
             return Err(Problem::Refused(refusal));
@@ -356,7 +361,7 @@ impl Running {
         Ok(())
     }
 
-    /// Ends the thread as it stands.
+    /// Stops the thread immediately, without demoting or detaching first.
     pub(super) async fn stop_now(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         if self.handle.stop_now().is_ok() {
@@ -364,7 +369,7 @@ impl Running {
         }
     }
 
-    /// Whether the thread has ended, asked or not.
+    /// Whether the thread has exited, for any reason.
     pub(super) fn is_finished(&self) -> bool {
         self.handle.is_finished()
     }
@@ -373,12 +378,12 @@ impl Running {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
-    /// Whether the thread has ended and nobody had asked for it.
+    /// Whether the thread has exited without a stop request.
     pub(super) fn has_died(&self) -> bool {
         self.is_finished() && !self.is_stopping()
     }
 
-    /// Ends the thread as a broken rule of ours would.
+    /// Makes the thread panic, as a violated invariant would.
     #[cfg(test)]
     pub(super) fn panic(&self) {
         self.handle.status(Box::new(|_| panic!("as a test wants it"))).expect("the thread runs");
@@ -394,8 +399,8 @@ impl Running {
     }
 }
 
-/// The indexes of a resource's volumes that are meant. A number that is none of them is a problem: what was asked for one
-/// volume must not be done to the others.
+/// Returns the index of volume `number`, or of all volumes if it is `None`. An unknown number is an error, so that a
+/// request for one volume never applies to the others.
 pub(super) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<usize>, Problem> {
     let is_meant = |candidate: u16| number.is_none_or(|number| number == candidate);
     let all = resource.volumes.iter().enumerate();
@@ -406,13 +411,13 @@ pub(super) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<us
     Err(Problem::Unknown { sentence })
 }
 
-/// A way to answer, and where the answer arrives.
+/// Returns a reply callback, and the receiver on which its result arrives.
 fn channel() -> (Answer, oneshot::Receiver<Result<(), Refusal>>) {
     let (sender, receiver) = oneshot::channel();
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
 
-/// Tells the machine when nobody waits for a command any more.
+/// A guard that tells the replica to abandon a command if it is dropped before the reply.
 struct Asker<'a> {
     handle: &'a ResourceHandle,
     id: Option<CommandId>,

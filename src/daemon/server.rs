@@ -1,4 +1,4 @@
-//! The admin socket: lines in, verbs carried out, lines out.
+//! The admin socket server: reads request lines, runs their verbs and writes response lines.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener as PlainListener;
@@ -15,35 +15,35 @@ use super::node::Node;
 use super::verbs;
 use crate::control::{LINE_BYTES_MAX, Request, Response, decode_request, encode};
 
-/// Lines that wait for a reader before the verb that says them waits too.
+/// The number of output lines that are buffered for a client before the verb blocks.
 const LINES_MAX: usize = 64;
 /// How long to wait before accepting again when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How often to look whether an asker that sends nothing more is still there to read.
+/// The interval for checking whether a client that has stopped sending is still connected.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Where a verb's lines go until the one that ends its answer.
+/// The sink for a verb's output before its final response. It also records what the verb is waiting for.
 #[derive(Debug)]
 pub(super) struct Out {
     lines: mpsc::Sender<Response>,
     waited_for: Mutex<String>,
-    /// What is done at the same time as parts of this, as long as it lasts.
+    /// The sinks of the concurrent subtasks. Each entry is valid while its subtask runs.
     parts: Mutex<Vec<Weak<Out>>>,
 }
 
 impl Out {
-    /// For one request, whose deadline would so far interrupt what is asked for.
+    /// Creates the sink for one request. `what` is the initial description for a timeout message.
     pub(super) fn new(lines: mpsc::Sender<Response>, what: impl Into<String>) -> Self {
         Self { lines, waited_for: Mutex::new(what.into()), parts: Mutex::default() }
     }
 
-    /// Where nobody reads.
+    /// Creates a sink that discards all output.
     pub(super) fn unread() -> Self {
         let (lines, _) = mpsc::channel(1);
         Self::new(lines, "")
     }
 
-    /// For one of several things that are done at once, and its lines.
+    /// Creates a sink for one of several concurrent subtasks, and the receiver for its lines.
     pub(super) fn part(&self, what: impl Into<String>) -> (Arc<Self>, mpsc::Receiver<Response>) {
         let (lines, arrived) = mpsc::channel(LINES_MAX);
         let part = Arc::new(Self::new(lines, what));
@@ -51,17 +51,17 @@ impl Out {
         (part, arrived)
     }
 
-    /// Sends a line; a reader who has gone does not matter.
+    /// Sends a line to the client, and ignores a client that has disconnected.
     pub(super) async fn say(&self, response: Response) {
         let _ = self.lines.send(response).await;
     }
 
-    /// What a deadline would interrupt.
+    /// Records what the verb is now waiting for, for use in a timeout message.
     pub(super) fn waits_for(&self, what: impl Into<String>) {
         *self.waited_for.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
     }
 
-    /// What was last waited for, in each part that has not come to its end.
+    /// Returns what each unfinished subtask is waiting for, or else what this verb itself is waiting for.
     pub(super) fn waited_for(&self) -> String {
         let parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         let parts: Vec<String> = parts.iter().filter_map(Weak::upgrade).map(|part| part.waited_for()).collect();
@@ -72,7 +72,7 @@ impl Out {
     }
 }
 
-/// Serves until the daemon ends.
+/// Accepts admin connections until the daemon exits.
 pub(super) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std::io::Result<()> {
     let listener = PlainListener::from(listener);
     listener.set_nonblocking(true)?;
@@ -90,7 +90,7 @@ pub(super) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std::io::Result
     }
 }
 
-/// One connection: requests one after another.
+/// Serves the requests of one admin connection in sequence.
 pub(super) async fn converse(node: Arc<Node>, stream: UnixStream) {
     let (read, mut write) = stream.into_split();
     let mut reader = BufReader::new(read);
@@ -108,7 +108,8 @@ pub(super) async fn converse(node: Arc<Node>, stream: UnixStream) {
     }
 }
 
-/// A line with its line feed; `None` at the end. One that is too long is cut, and fails to decode.
+/// Reads a line, including its line feed. Returns `None` at end of file, and an error if the line grows beyond the
+/// limit.
 async fn next_line(reader: &mut BufReader<OwnedReadHalf>) -> std::io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     loop {
@@ -129,7 +130,7 @@ async fn next_line(reader: &mut BufReader<OwnedReadHalf>) -> std::io::Result<Opt
     }
 }
 
-/// Carries out one request; false when the asker has gone.
+/// Runs one request and sends its responses. Returns false if the client has disconnected.
 async fn answer(
     node: &Arc<Node>,
     request: &Request,
@@ -146,7 +147,7 @@ async fn answer(
             biased;
             Some(line) = lines.recv() => if !send(write, &line).await { return false },
             last = &mut work => break last,
-            // What was begun goes on; only the waiting ends.
+            // Work that has started continues; only the wait for it is cancelled.
             () = &mut gone => return false,
         }
     };
@@ -158,16 +159,17 @@ async fn answer(
     send(write, &last).await
 }
 
-/// Ends when the asker has closed its socket. Who has only sent its last request, as `socat` does, still reads.
+/// Completes when the client has fully closed its socket. A client that has only shut down its sending side, as `socat`
+/// does, is still reading.
 async fn gone(reader: &mut BufReader<OwnedReadHalf>) {
-    // The next request may be there already: it is read when this one is answered.
+    // The next request may already have arrived. It stays buffered until this one is complete.
     let _ = reader.fill_buf().await;
     while !is_closed(reader.get_ref().as_ref()) {
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }
 
-/// The kernel says so unasked, and only when neither direction is open any more.
+/// Whether the socket is closed in both directions. `poll` reports `POLLHUP` only then, even with an empty event mask.
 fn is_closed(stream: &UnixStream) -> bool {
     let mut watched = [PollFd::new(stream.as_fd(), PollFlags::empty())];
     poll(&mut watched, PollTimeout::ZERO).is_ok_and(|count| count > 0)

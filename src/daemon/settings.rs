@@ -1,7 +1,7 @@
-//! From the configuration to what a resource runs with: the machine's settings in its units, and the engine's paths and
-//! addresses.
+//! Converts a resource's configuration into its runtime settings: the replica's settings in the replica's units, and
+//! the engine's paths and addresses.
 //!
-//! What the configuration may say and we do not serve is refused here, with a sentence that names it.
+//! Settings that are valid in the configuration but unsupported are refused here, with a message that names them.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
@@ -35,154 +35,155 @@ use crate::replica::settings::{
 use crate::wire::auth::{DigestAlgorithm, Hash, HmacAlgorithm};
 use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
-/// `al-extents` cannot be more than the metadata's activity log has room for; the machine limits it further.
+/// The upper bound for `al-extents`, which must fit into the on-disk activity log. The replica limits it further.
 const AL_EXTENTS_MAX: u32 = u16::MAX as u32;
 
-/// Why a resource of the configuration cannot be run.
+/// The reason why a configured resource cannot be run.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// More peers than the protocol's rules cover.
+    /// The resource has more peers than the protocol supports.
     #[error(
         "resource {resource} has {peers} peers ({names}), but this version supports {PEERS_MAX}; give the resource \
          two hosts"
     )]
     TooManyPeers {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// How many.
+        /// The number of peers.
         peers: usize,
-        /// Which.
+        /// The peers' names.
         names: String,
     },
-    /// An address that is none.
+    /// An address is not a valid IP address.
     #[error("resource {resource}: {address:?} is not an IP address; write the address, not a name")]
     Address {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// As written.
+        /// The address as written in the configuration.
         address: String,
     },
-    /// An interface that does not exist here.
+    /// An address names a network interface that this machine does not have.
     #[error("resource {resource}: {address} names the interface {interface}, which this machine does not have")]
     Interface {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// As written.
+        /// The address as written in the configuration.
         address: String,
-        /// What follows its percent sign.
+        /// The interface name, which follows the `%` in the address.
         interface: String,
     },
-    /// Sockets that do not exist here.
+    /// An address uses an unsupported address family.
     #[error("resource {resource}: addresses of family {family} are not supported; use ipv4 or ipv6")]
     Family {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// As written.
+        /// The configured address family.
         family: Family,
     },
-    /// An algorithm we do not have.
+    /// An option names an unsupported algorithm.
     #[error("resource {resource}: {option} {name} is not supported; supported are {known}")]
     Algorithm {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// Which option.
+        /// The option's name.
         option: &'static str,
-        /// Its value.
+        /// The configured algorithm.
         name: String,
-        /// What could stand there.
+        /// The supported algorithms.
         known: String,
     },
-    /// A policy that the protocol cannot keep: its replies leave before anybody can freeze them.
+    /// `fencing resource-and-stonith` is combined with protocol A, which acknowledges writes before I/O can be frozen.
     #[error("resource {resource}: fencing resource-and-stonith only works with protocol B or C")]
     Stonith {
-        /// The resource.
+        /// The resource name.
         resource: String,
     },
-    /// Where every write waits for the peer's word, a peer that falls behind would stop them all.
+    /// An `on-congestion` policy is set with protocol B or C. There every write waits for the peer, so a slow peer
+    /// would stall them all.
     #[error("resource {resource}: on-congestion {policy} only works with protocol A")]
     Congestion {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// What is to happen.
+        /// The configured `on-congestion` policy.
         policy: OnCongestion,
     },
-    /// An option that does not go with the cluster manager.
+    /// An option is incompatible with the cluster manager.
     #[error("resource {resource} is managed by the cluster, and {why}; set {wanted}")]
     Unmanageable {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// What is in the way.
+        /// Why the option is incompatible.
         why: &'static str,
-        /// What has to stand in its configuration.
+        /// The setting that the configuration must have instead.
         wanted: &'static str,
     },
-    /// An option that promises safety, which nobody here would keep.
+    /// A safety option is set that shimai does not implement.
     #[error("resource {resource}: {option} {value} is not supported, and without it {danger}; set {option} {instead}")]
     Unkept {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// Which option.
+        /// The option's name.
         option: &'static str,
-        /// Its value.
+        /// The configured value.
         value: &'static str,
-        /// What would happen unseen.
+        /// What could silently go wrong if the option were ignored.
         danger: &'static str,
-        /// What can stand there, and what helps besides.
+        /// The supported value, and any recommended alternative.
         instead: &'static str,
     },
-    /// One of two options that need each other.
+    /// Only one of two options that require each other is set.
     #[error("resource {resource}: {present} is set but {missing} is not; peer authentication needs both")]
     Incomplete {
-        /// The resource.
+        /// The resource name.
         resource: String,
-        /// What is there.
+        /// The option that is set.
         present: &'static str,
-        /// What is not.
+        /// The option that is missing.
         missing: &'static str,
     },
 }
 
-/// What besides the configuration decides how a resource is run.
+/// The daemon-level inputs, besides the configuration, that a resource needs in order to run.
 #[derive(Clone, Debug)]
 pub struct Surroundings {
-    /// Where NBD clients are expected.
+    /// The addresses on which to listen for NBD clients.
     pub nbd: Vec<NbdListen>,
-    /// For those that come over TCP.
+    /// The TLS settings for NBD clients on TCP.
     pub nbd_tls: Option<NbdTls>,
-    /// Listeners that the daemon was started with.
+    /// The NBD listening sockets passed in by socket activation.
     pub nbd_passed: Vec<Descriptor>,
-    /// What clients may take.
+    /// The resource limits for NBD clients.
     pub nbd_limits: NbdLimits,
-    /// For peers with `tls yes`.
+    /// The TLS configuration for peers with `tls yes`.
     pub link_tls: Option<watch::Receiver<LinkTls>>,
-    /// `--busy-poll`.
+    /// How long to poll before sleeping (`--busy-poll`).
     pub busy_poll: Duration,
-    /// The configuration's file, for handlers.
+    /// The path of the configuration file, which is passed to handlers.
     pub configuration: PathBuf,
     /// The daemon's run directory, for the tools that handlers call.
     pub run_dir: PathBuf,
-    /// Which node of the configuration the daemon is.
+    /// This node's name in the configuration.
     pub node: String,
-    /// Where the daemon keeps what must survive it.
+    /// The directory for state that must survive a restart.
     pub state_dir: Option<PathBuf>,
     /// Bypass the page cache.
     pub direct: bool,
-    /// What all resources of the daemon share.
+    /// The `resync-after` ordering, shared by all resources of the daemon.
     pub resync_order: ResyncOrder,
-    /// The cluster manager's part in the resource, if it has one.
+    /// The link to the cluster manager, if it manages the resource.
     pub manager: Option<Charge>,
-    /// Where those who watch events hear of handlers.
+    /// The channel that reports handler calls to `events` clients.
     pub handler_calls: broadcast::Sender<HandlerCall>,
-    /// Seed of everything random in the machine.
+    /// The seed for all randomness in the replica state machine.
     pub seed: [u8; 32],
 }
 
-/// A resource in the hands of the cluster manager.
+/// The link between a managed resource and the cluster manager.
 #[derive(Clone, Debug)]
 pub struct Charge {
-    /// Where that hears of it.
+    /// The channel on which the resource sends events to the manager.
     pub words: UnboundedSender<TenureWord>,
-    /// Whether grants say who writes; else DRBD's own rules do.
+    /// Whether grants control promotion. Otherwise DRBD's own rules do.
     pub has_grants: bool,
 }
 
@@ -201,10 +202,10 @@ impl Charge {
     }
 }
 
-/// All that the engine needs to run the resource.
+/// Builds the specification that the engine needs to run the resource.
 ///
 /// # Errors
-/// The resource needs something that is not served.
+/// The resource uses an unsupported setting.
 pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<ResourceSpec, SettingsError> {
     resource.peers.iter().try_for_each(|peer| need_public_digests(resource, peer))?;
     extended_specification(resource, surroundings)
@@ -249,10 +250,10 @@ pub(super) fn extended_specification(
     })
 }
 
-/// The machine's settings.
+/// Builds the replica state machine's settings.
 ///
 /// # Errors
-/// The resource needs something that is not served.
+/// The resource uses an unsupported setting.
 pub fn settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
     resource.peers.iter().try_for_each(|peer| need_public_digests(resource, peer))?;
     extended_settings(resource, seed)
@@ -290,7 +291,7 @@ pub(super) fn extended_settings(resource: &Resource, seed: [u8; 32]) -> Result<S
     })
 }
 
-/// What is to be run where. Names that nobody runs, `lint` has told of.
+/// Returns the command of each configured handler. Handlers that shimai never runs are skipped; `lint` reports them.
 fn handlers(resource: &Resource) -> BTreeMap<Handler, String> {
     let handlers = resource.handlers.iter();
     handlers.filter_map(|(name, text)| Some((Handler::from_name(name)?, text.clone()))).collect()
@@ -325,7 +326,7 @@ fn volume_settings(resource: &Resource, volume: &Volume) -> VolumeSettings {
     }
 }
 
-/// `RESOURCE/VOLUME`, a resource of which the first volume is meant, or a minor.
+/// Parses a `resync-after` value: `RESOURCE/VOLUME`, `RESOURCE` for volume 0, or a minor number.
 pub(super) fn resync_after(text: &str) -> Option<ResyncAfter> {
     if let Ok(minor) = text.parse() {
         return Some(ResyncAfter::Minor(minor));
@@ -368,7 +369,8 @@ pub fn placement(meta: &MetaDisk) -> Placement {
     }
 }
 
-/// What the first peer's connection says; without a peer nothing is ever resynchronised.
+/// Returns a volume's resync settings from the first peer's connection. Without a peer there is no resync, so the
+/// defaults are used.
 fn resync_settings(resource: &Resource, number: VolumeNumber) -> ResyncSettings {
     let volumes = resource.peers.first().map_or(&[][..], |peer| &peer.volumes);
     match volumes.iter().find(|volume| volume.number == number) {
@@ -400,10 +402,10 @@ fn narrow(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// The settings of a connection.
+/// Builds the settings of one peer connection.
 ///
 /// # Errors
-/// The connection needs something that is not served.
+/// The connection uses an unsupported setting.
 pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
     need_public_digests(resource, peer)?;
     extended_peer_settings(resource, peer)
@@ -478,7 +480,7 @@ fn after_split_brain(word: &str) -> AfterSplitBrain {
 
 fn role_conflict(word: RrConflict) -> RoleConflict {
     match word {
-        // What is discarded by itself in DRBD 9 concerns crashed Primaries of a protocol that is not spoken here.
+        // DRBD 9's `auto-discard` applies to crashed Primaries in a protocol version that shimai does not implement.
         RrConflict::Disconnect | RrConflict::AutoDiscard => RoleConflict::Disconnect,
         RrConflict::CallPriLost => RoleConflict::CallPriLost,
         RrConflict::Violently => RoleConflict::Violently,
@@ -552,7 +554,7 @@ fn unknown_algorithm(
     }
 }
 
-/// The ends of the connection to each peer.
+/// Returns the addresses and socket options of the connection to each peer.
 pub(super) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, SettingsError> {
     let addresses = |peer: &Peer| {
         Ok(PeerAddresses {
@@ -565,7 +567,8 @@ pub(super) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, Set
     resource.peers.iter().map(addresses).collect()
 }
 
-/// Where the peer is. An interface in its address is one of its own; seen from here, it is behind ours.
+/// Returns the peer's socket address. A `%INTERFACE` in it names an interface of the peer, so the scope of the local
+/// address is used instead.
 fn peer_address(resource: &Resource, peer: &Peer) -> Result<SocketAddr, SettingsError> {
     let scope = match own_address(resource, peer)? {
         SocketAddr::V6(own) if own.scope_id() != 0 => own.scope_id(),
@@ -603,7 +606,7 @@ fn socket_address(resource: &Resource, address: &Address) -> Result<SocketAddr, 
         // IPv6 sockets are IPv6-only here, so a mapped address (::ffff:10.0.0.1) is used as IPv4.
         return Ok(SocketAddr::new(ip.to_canonical(), address.port));
     };
-    // The address of a link is meant with the interface that is on it.
+    // A link-local address needs its interface's index as the scope id.
     let ip = host.parse().map_err(|_| wrong())?;
     let index = interfaces::index_of(interface).or_else(|error| interface.parse().map_err(|_| error));
     let scope = index.map_err(|_| SettingsError::Interface {
@@ -619,7 +622,7 @@ pub(super) fn stream_options(net: &NetOptions) -> StreamOptions {
     StreamOptions {
         send_buffer: size(net.sndbuf_size),
         receive_buffer: size(net.rcvbuf_size),
-        // Silence is noticed by DRBD's own pings.
+        // DRBD's own pings detect a dead connection.
         ..StreamOptions::default()
     }
 }
@@ -644,7 +647,7 @@ mod tests {
     use super::*;
     use crate::config::{Config, MemoryFiles};
 
-    /// The resource `data` of a configuration, as alpha sees it.
+    /// Returns the resource `data` of a sample configuration, resolved for node alpha.
     fn resource(net: &str, disk: &str, more: &str) -> Resource {
         let text = format!(
             "resource data {{

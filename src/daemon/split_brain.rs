@@ -1,4 +1,5 @@
-//! Split brains: what there is of them, who wins, and what is kept of what the other lost.
+//! Handles the `split-brain` verbs: showing a split brain, resolving it, and managing the undo snapshot of the
+//! discarded data.
 
 use std::time::Duration;
 
@@ -15,15 +16,15 @@ use crate::model::state::{ConnectionState, Role};
 use crate::replica::event::Command;
 use crate::replica::refusal::{Code, Refusal};
 
-/// Ranges of a volume that are told unasked.
+/// The number of ranges shown per volume by default.
 const RANGES_SHOWN: usize = 10;
-/// Ranges of a volume that fit into an answer.
+/// The maximum number of ranges per volume that fit into a reply.
 const RANGES_MAX: usize = 10_000;
-/// How long a peer may take to do its part: several times `connect-int` of one that is there, and less than an operator's
-/// command may take.
+/// The timeout for the peer to apply a resolution: several times `connect-int`, and less than the timeout of an admin
+/// command.
 const RESOLVE_PATIENCE: Duration = Duration::from_secs(20);
 
-/// `split-brain-show`, `-undo`, `-forget` and `-resolve`.
+/// Handles `split-brain-show`, `-undo`, `-forget` and `-resolve`.
 pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     if request.verb == Verb::SplitBrainShow {
         return show(node, request, out).await;
@@ -40,7 +41,7 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result
     }
 }
 
-/// Of all resources those that answer are shown, and the others are the problem.
+/// Handles `split-brain-show`. With several resources, it shows those that reply and returns the errors of the others.
 async fn show(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     let names = request.resource.clone().map_or_else(|| node.names(), |name| vec![name]);
     let (mut reports, mut problems) = (Vec::new(), Vec::new());
@@ -48,7 +49,7 @@ async fn show(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> 
         match report(node, &name, request).await {
             Ok(report) => reports.push(report),
             Err(problem) if request.resource.is_some() => return Err(problem),
-            // It went down in between, unless it is still among what is up.
+            // Ignore the error if the resource went down in the meantime.
             Err(problem) => problems.extend(node.find(&name).map(|_| (name, problem))),
         }
     }
@@ -77,7 +78,7 @@ fn refusal(sentence: String, next: Option<String>) -> Problem {
     Problem::Refused(Refusal { code: Code::Configuration(ConfigurationRefusal::InvalidRequest), sentence, next })
 }
 
-/// The volumes of which something is kept.
+/// Returns those of `volumes` that have a complete undo snapshot. Fails if none has one.
 async fn kept(running: &Running, volumes: &[usize]) -> Result<Vec<usize>, Problem> {
     let report = running.split_brain(0).await?;
     let has = |volume: &usize| {
@@ -125,7 +126,8 @@ async fn forget(running: &Running, volumes: &[usize]) -> Result<(), Problem> {
     Ok(())
 }
 
-/// One node keeps its writes, the other gives its own up. Where the peer is one of us and there, this command is enough.
+/// Resolves a split brain by keeping one node's writes and discarding the other's. If the peer runs shimai and is
+/// reachable, it needs no command of its own.
 async fn resolve(node: &Node, running: &Running, request: &Request, out: &Out) -> Result<(), Problem> {
     let status = running.status().await?;
     let (name, own) = (running.name(), node.name());
@@ -146,7 +148,7 @@ async fn resolve(node: &Node, running: &Running, request: &Request, out: &Out) -
     }
     let is_connected = status.peers.iter().any(|peer| peer.connection >= ConnectionState::Connected);
     if !keeps_ours && !is_connected && status.role == Role::Primary {
-        // Refused while somebody uses it.
+        // This is refused while the volume is in use.
         running.command(Command::Secondary).await?;
     }
     out.waits_for(format!("{peer} to apply the resolution"));
@@ -159,14 +161,14 @@ async fn resolve(node: &Node, running: &Running, request: &Request, out: &Out) -
             let is_split = running.split_brain(0).await?.volumes.iter().any(|volume| volume.is_split);
             return Err(sides.explain(problem, is_split));
         }
-        // Nobody waits for the command any more, so it is not said to a peer that comes later.
+        // The timeout has abandoned the command, so a peer that connects later does not receive it.
         Err(_) => sides.unanswered(&running.status().await?),
     };
     out.say(Response::Text(text)).await;
     Ok(())
 }
 
-/// Who keeps what, in words.
+/// The two nodes of a split-brain resolution and the chosen winner, for building messages.
 struct Sides<'a> {
     name: &'a str,
     own: &'a str,
@@ -189,7 +191,7 @@ impl Sides<'_> {
         format!("{winner} keeps its writes; those of {loser} {kept}")
     }
 
-    /// What is left to be done where the peer is not one of us, or not there.
+    /// Returns the command to run on a peer that runs kernel DRBD or was unreachable.
     fn on_peer(&self) -> String {
         let Self { name, own, peer, keeps_ours, .. } = self;
         let (keep, drbd) = if *keeps_ours {
@@ -216,7 +218,8 @@ impl Sides<'_> {
         )
     }
 
-    /// A split brain that the peer has found again knows nothing of this command.
+    /// Adds the command to run on the peer to a refusal, if the split brain persists. In that case the peer has not
+    /// received this resolution.
     fn explain(&self, problem: Problem, is_split: bool) -> Problem {
         match problem {
             Problem::Refused(refusal) if is_split => {

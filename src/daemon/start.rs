@@ -1,4 +1,4 @@
-//! The life of the daemon: one in a run directory, from its start to a clean end.
+//! The daemon's startup, main loop and shutdown. Only one daemon runs per run directory.
 
 use std::fs::{DirBuilder, File};
 use std::io::{IsTerminal, Write};
@@ -33,7 +33,7 @@ use crate::engine::shared_port::SharedPort;
 use crate::io::{backend, descriptor_limit, listeners, unix};
 use crate::model::text::printable;
 
-/// Time for the answer to `shutdown` to reach its asker.
+/// The delay before exit that lets the reply to `shutdown` reach the client.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it is told to end.
@@ -46,18 +46,18 @@ pub fn run(arguments: Arguments) -> ExitCode {
 #[must_use]
 pub fn run_invocation(invocation: Invocation) -> ExitCode {
     let filter = log_filter::from_environment();
-    // Written by a thread of its own: a resource that waited for a slow log would miss its peer's time-outs.
+    // A dedicated thread writes the log. A resource that blocked on a slow log would exceed its peer's timeouts.
     let journal = Journal::behind_stderr();
     let is_journal = journal.is_some();
     let (lines, _writer) =
         journal.map_or_else(|| tracing_appender::non_blocking(std::io::stderr()), tracing_appender::non_blocking);
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(lines).with_target(false);
-    // Whoever read the log may be gone, or its disk full. The subscriber would complain on standard error too, and panic,
-    // on whatever thread had something to say.
+    // The log's reader may have exited, or its disk may be full. The subscriber would then write to standard error too,
+    // and panic in whichever thread was logging.
     let log = log.log_internal_errors(false);
     let log = log.with_ansi(std::io::stderr().is_terminal());
     let _ = if is_journal { log.event_format(Entries).try_init() } else { log.fmt_fields(EscapedFields).try_init() };
-    // A mask is inherited from whoever has started us, and an end that is asked for must be heard.
+    // The signal mask is inherited from the parent, and must not block termination signals.
     let _ = SigSet::all().thread_unblock();
     match serve(invocation) {
         Ok(()) => ExitCode::SUCCESS,
@@ -68,7 +68,8 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
     }
 }
 
-/// What makes this daemon the only one in its run directory; dropping it lets the next one in.
+/// The instance lock, which makes this the only daemon in its run directory. Dropping it removes the admin socket and
+/// releases the lock.
 struct Seat {
     _lock: Flock<File>,
     socket: PathBuf,
@@ -80,7 +81,8 @@ impl Drop for Seat {
     }
 }
 
-/// Takes the lock first, so that the socket that is there can only be a dead daemon's.
+/// Takes the instance lock and binds the admin socket. The lock comes first, so an existing socket can only be a dead
+/// daemon's.
 fn take_seat(run_dir: &Path) -> anyhow::Result<(Seat, OwnedFd)> {
     std::fs::create_dir_all(run_dir)
         .with_context(|| format!("cannot create the run directory {}", run_dir.display()))?;
@@ -102,7 +104,7 @@ fn take_seat(run_dir: &Path) -> anyhow::Result<(Seat, OwnedFd)> {
     Ok((Seat { _lock: lock, socket }, listener))
 }
 
-/// Makes the state directory, for us alone, or sees that what is there can be used.
+/// Creates the state directory with mode 0700, or checks that the existing one is writable.
 fn prepare_state_dir(path: &Path) -> anyhow::Result<()> {
     let advice = || format!("the state directory {} cannot be used; choose another with --state-dir", path.display());
     DirBuilder::new().recursive(true).mode(0o700).create(path).with_context(advice)?;
@@ -113,7 +115,7 @@ fn prepare_state_dir(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Whose parent ends is told to end too, in order.
+/// Arranges for SIGTERM, and so a graceful shutdown, when the parent process exits.
 fn end_with(parent: i32) -> anyhow::Result<()> {
     set_pdeathsig(Signal::SIGTERM).context("cannot watch the parent process")?;
     if getppid().as_raw() != parent {
@@ -127,7 +129,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     io_backend.into_iter().for_each(backend::prefer);
     let passed = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     arguments.parent.map_or(Ok(()), end_with)?;
-    // The usual limit is for programs that use `select`, and less than the clients of ten resources need.
+    // The default limit exists for programs that use `select`, and is too low for the clients of ten resources.
     if let Err(error) = descriptor_limit::raise() {
         tracing::warn!("cannot raise the limit of open files: {error}");
     }
@@ -186,7 +188,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     if is_up_wanted {
-        // A disk may not answer, and whoever wants the daemon to end then must be heard.
+        // Use a separate task, so that a hung disk cannot block a shutdown request.
         tokio::spawn(up_all(Arc::clone(&node)));
     }
     loop {
@@ -210,7 +212,8 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     Ok(())
 }
 
-/// Certificates were renewed; or the terminal has closed, and those who use the data are not at it.
+/// Handles SIGHUP by reloading the certificates and HTTP users. The daemon keeps running, because a closed terminal
+/// must not interrupt the volumes' clients.
 fn on_hang_up(node: &Node, gate: &Gate) {
     tracing::warn!(
         "SIGHUP: still serving; SIGTERM or `shimai shutdown` stops the daemon, and `shimai adjust` reloads the \
@@ -220,7 +223,8 @@ fn on_hang_up(node: &Node, gate: &Gate) {
     gate.read_again();
 }
 
-/// `WatchdogSec=`: the control threads are alive. Resources have no say in it, since one disk that hangs must not end them all.
+/// Sends systemd's `WatchdogSec=` keep-alives while the control threads run. Resources are not checked, because one
+/// hung disk must not get all of them killed.
 async fn reassure_systemd() {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     loop {

@@ -1,8 +1,9 @@
-//! Metrics for an OpenTelemetry collector, over OTLP/HTTP.
+//! Exports metrics to an OpenTelemetry collector over OTLP/HTTP.
 //!
-//! Nothing is kept or tried again: the next export says all that a lost one has said. Nothing waits for the collector but this task.
+//! Failed exports are neither buffered nor retried, because the next export supersedes them. Only this task waits for
+//! the collector.
 //!
-//! Not here: what is sent (`watch::metrics`).
+//! `watch::metrics` defines the metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +21,10 @@ use super::node::Node;
 use crate::io::clock;
 use crate::watch::metrics;
 
-/// For one export, as OpenTelemetry's own exporters have it.
+/// The timeout for one export, the same as in OpenTelemetry's own exporters.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Where a collector takes metrics.
+/// The metrics endpoint of an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Collector {
     /// `HOST:PORT`.
@@ -32,7 +33,7 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Of the URL that all signals have in common.
+    /// Parses the collector's base URL, which all OTLP signals share, and appends `/v1/metrics`.
     pub(super) fn at(url: &str) -> anyhow::Result<Self> {
         let is_plain = |it: &Uri| it.scheme_str() == Some("http") && it.port().is_some() && !url.contains(['@', '?']);
         let url = url.parse().ok().filter(is_plain).context(
@@ -56,7 +57,8 @@ impl Collector {
     }
 }
 
-/// For as long as the daemon runs, if there is a collector. The log hears when that fails, and when it is back.
+/// Exports metrics periodically if a collector is configured. Logs once when exports start to fail, and once when they
+/// recover.
 pub(super) async fn export(node: Arc<Node>) {
     let Some(collector) = &node.arguments().otlp_endpoint else { return };
     let mut was_taken = true;

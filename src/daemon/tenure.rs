@@ -1,7 +1,8 @@
-//! The cluster manager's hands on replicated resources: its orders become commands, and what the resources say goes back to it.
+//! Connects the cluster manager to the replicated resources: turns its orders into commands, and forwards the
+//! resources' events to it.
 //!
-//! Orders about one resource are begun in the order in which they came. What only tells a resource something is done at once; what
-//! waits for disks or peers goes on by itself, so that a permission never waits behind it.
+//! Orders for one resource start in arrival order. Notifications are delivered immediately. Orders that wait for disks
+//! or peers run in their own tasks, so they never delay a grant or lease renewal.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::control::{Request, Verb};
 use crate::engine::TenureWord;
 use crate::manager::Errand;
 
-/// Follows the manager until it ends.
+/// Runs the manager's orders and forwards resource events to it, until the manager stops.
 pub(super) async fn follow(node: Arc<Node>, mut errands: UnboundedReceiver<Errand>, words: UnboundedSender<Word>) {
     let (sender, mut heard) = unbounded_channel();
     loop {
@@ -37,13 +38,14 @@ pub(super) async fn follow(node: Arc<Node>, mut errands: UnboundedReceiver<Erran
     }
 }
 
-/// Whether grants say who writes to a resource; `None` if the cluster manager neither runs it nor is about to.
+/// Whether grants control promotion of a resource. Returns `None` if the cluster manager neither runs it nor is about
+/// to.
 pub(super) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
     let manager = node.manager.read().await.clone();
     node.has_grants(resource).or_else(|| manager?.has_grants(resource))
 }
 
-/// Refuses what would change a resource behind the back of the cluster manager.
+/// Refuses a manual `up`, `down`, `primary` or `secondary` that would bypass the cluster manager.
 pub(super) async fn refuse_by_hand(node: &Node, request: &Request, name: &str) -> Result<(), Problem> {
     let is_running = node.has_grants(name).is_some();
     let (what, next) = match (request.verb, has_grants(node, name).await) {
@@ -90,7 +92,7 @@ async fn start(node: Arc<Node>, name: String, charge: Charge) -> Result<(), Prob
     let _turn = node.lives.turn(&name, Verb::Up, &out).await;
     let config = node.config(None)?;
     if node.has_grants(&name) != Some(charge.has_grants) {
-        // What somebody has brought up by hand asks nobody before it answers.
+        // Restart a resource that was brought up manually, because it would reply to clients without checking a grant.
         operate::bring_down(&node, &name, &out).await?;
     }
     node.manage(&name, charge);
@@ -108,7 +110,7 @@ async fn stop(node: Arc<Node>, name: String) -> Result<(), Problem> {
     Ok(())
 }
 
-/// None of a resource that is down.
+/// Returns the node names and volume numbers of a resource. They are empty if it is down.
 fn places(node: &Node, resource: &str) -> Places {
     let Some(resource) = node.find(resource).map(|running| running.resource()) else { return Places::default() };
     Places {
