@@ -1,4 +1,4 @@
-//! The daemon's verbs, asked as the admin socket asks them, of a node whose peer is not there.
+//! Tests of the daemon's verbs, called as the admin socket calls them, on a node whose peer is down.
 
 use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
@@ -23,13 +23,13 @@ use crate::metadata::layout::{Format, Placement};
 
 const DISK_BYTES: u64 = 16 << 20;
 
-/// Alpha, with the resources `data` (two volumes, both with metadata) and `logs` (one, without).
+/// The test fixture: node alpha with the resources `data` (two volumes with metadata) and `logs` (one volume without).
 struct World {
     folder: tempfile::TempDir,
     node: Arc<Node>,
 }
 
-/// What a request brought: the lines, the last one apart.
+/// The reply to a request: its output lines and its final response.
 #[derive(Debug)]
 struct Told {
     lines: Vec<Response>,
@@ -41,7 +41,7 @@ impl World {
         Self::of("alpha", &[])
     }
 
-    /// As a node of that name, with more options of the daemon.
+    /// Creates the fixture with the given node name and extra daemon options.
     fn of(name: &str, options: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let disk = |name: &str| {
@@ -71,7 +71,7 @@ impl World {
         Told { lines, last }
     }
 
-    /// Asks about `RESOURCE`, `RESOURCE/VOLUME` or `all`.
+    /// Runs a verb on `RESOURCE`, `RESOURCE/VOLUME` or `all`.
     async fn ask(&self, verb: Verb, target: &str) -> Told {
         let (name, volume) = target.split_once('/').unwrap_or((target, ""));
         let mut request = Request::new(verb, (name != "all").then_some(name));
@@ -79,7 +79,7 @@ impl World {
         self.request(request).await
     }
 
-    /// Asks, and waits no longer than that.
+    /// Like `ask`, with a request timeout.
     async fn ask_for(&self, milliseconds: u64, verb: Verb, target: &str) -> Told {
         let (name, volume) = target.split_once('/').unwrap_or((target, ""));
         let mut request = Request::new(verb, (name != "all").then_some(name));
@@ -88,7 +88,7 @@ impl World {
         self.request(request).await
     }
 
-    /// A lock on a disk, which an attach waits for: as long as it is held the disk does not answer.
+    /// Simulates a hung disk by locking it. An attach blocks until the returned file is dropped.
     fn hang(&self, disk: &str) -> BlockFile {
         let file = BlockFile::open(self.folder.path().join(disk), Mode::default()).unwrap();
         file.lock().unwrap();
@@ -163,11 +163,11 @@ impl Told {
 fn format(path: PathBuf) {
     let place = MetadataPlace { path, placement: Placement::Internal };
     let new = NewMetadata::plain(Format::V09, 1);
-    // It brings a runtime of its own, and the test is in one already.
+    // `create_md` starts its own runtime, and the test already runs in one.
     std::thread::spawn(move || create_md(&place, &new).map(|_| ())).join().unwrap().unwrap();
 }
 
-/// The configuration, with ports that are free now.
+/// Returns the configuration text, with ports that are currently free.
 fn text(disks: &[PathBuf; 3]) -> String {
     let held = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [a, b, c, d] = held.map(|listener| listener.local_addr().unwrap().port());
@@ -217,7 +217,7 @@ async fn a_dead_resource_does_not_hide_the_split_brains_of_the_others() {
     assert_eq!((told.exit(), told.next()), (20, "up data"), "{told:?}");
 }
 
-/// `socat` and the like: the last request is sent, and the answer is still awaited.
+/// Clients such as `socat` shut down their sending side after the last request, and still wait for the reply.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_sends_nothing_more_is_answered_and_who_has_closed_is_not_waited_for() {
     let world = World::new();
@@ -266,13 +266,13 @@ async fn a_down_that_nobody_waits_for_any_more_does_not_leave_a_dead_resource() 
     world.ok(Verb::Up, "data").await;
     let given_up = world.ask_for(0, Verb::Down, "data").await;
     assert_eq!(given_up.exit(), 20, "{given_up:?}");
-    // Nobody asks again.
+    // The `down` must complete without another request.
     while world.node.find("data").is_some() {
         tokio::task::yield_now().await;
     }
     world.ok(Verb::Up, "data").await;
     world.ask_for(0, Verb::Down, "data").await;
-    // Whatever has been reached by then: a second down leaves nothing, and calls nothing an accident.
+    // However far the first `down` got, a second one succeeds and reports no unexpected exit.
     world.ok(Verb::Down, "data").await;
     assert_eq!(world.ok(Verb::Role, "data").await.text(), "Unconfigured");
 }
@@ -286,7 +286,7 @@ async fn what_comes_up_after_a_down_that_was_given_up_stays() {
         world.ok(Verb::Up, "data").await;
         assert_eq!(world.ok(Verb::Status, "data").await.status().len(), 1);
         assert!(world.folder.path().join("data.nbd").exists(), "its socket is its own");
-        // The end of the first one is behind us: nothing is taken away any more.
+        // Once the lock is free, the abandoned `down` has finished and cannot remove the new resource.
         drop(world.node.lives.turn("data", Verb::Up, &Out::unread()).await);
         assert!(world.node.find("data").is_some_and(|running| !running.is_finished()));
     }
@@ -303,13 +303,13 @@ async fn what_is_given_up_before_its_turn_does_not_come_true() {
         }
     }
     drop(turn);
-    // Turns come in the order of asking.
+    // The lock is granted in request order.
     drop(world.node.lives.turn("data", Verb::Down, &Out::unread()).await);
     assert!(world.node.find("data").is_none());
 }
 
-/// `up all`, with a disk that does not answer. Nothing else is waited for once the other resource has had its time, which a busy
-/// machine may take.
+/// Runs `up all` with one hung disk. Retries with longer timeouts, for busy machines, until the timeout names only that
+/// disk.
 async fn all_but_one_are_up() -> (World, BlockFile) {
     let mut told = Vec::new();
     for patience in [100, 1000, 10_000] {
@@ -336,7 +336,7 @@ async fn a_disk_that_does_not_answer_holds_up_its_own_resource_only() {
     assert_eq!((attach.code(), attach.sentence().contains("is being opened")), (Some(124), true), "{attach:?}");
     let down = world.ask_for(50, Verb::Down, "data").await;
     assert!(down.sentence().ends_with("the running command `up data` to finish"), "{down:?}");
-    // The way out.
+    // `detach` unblocks the resource.
     world.ok(Verb::Detach, "data/0").await;
     world.ok(Verb::Down, "data").await;
     assert_eq!(world.node.names(), ["logs"]);
@@ -368,7 +368,7 @@ async fn a_down_that_meets_the_end_of_the_daemon_comes_to_its_own_end() {
     }
 }
 
-/// A pipe that nobody writes into: opening it takes until somebody does.
+/// A FIFO without a writer stands in for a hung disk, because opening it blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn looks_at_a_disk_that_does_not_answer_stop_nobody_else() {
     let world = World::new();
@@ -381,7 +381,7 @@ async fn looks_at_a_disk_that_does_not_answer_stop_nobody_else() {
     }
     world.ok(Verb::Version, "all").await;
     world.ok(Verb::ShowGi, "data/1").await;
-    // Whoever looks comes back, or the runtime would wait for it.
+    // Unblock the reading threads, or the runtime would wait for them at shutdown.
     std::mem::forget(std::fs::File::options().read(true).write(true).open(&path).unwrap());
 }
 
@@ -407,7 +407,7 @@ async fn a_volume_that_is_not_there_is_refused_and_nothing_is_done() {
     }
     assert_eq!(world.node.names(), Vec::<String>::new());
     world.ok(Verb::Up, "data").await;
-    // What the cluster is told names no resource beside its words, and watchers ask about the whole node.
+    // Cluster verbs name resources only in their arguments, and monitoring verbs cover the whole node.
     let has_other_words =
         |verb: Verb| matches!(verb, Verb::Events | Verb::Cluster | Verb::AgentTool | Verb::Report | Verb::DrillPassed);
     for verb in Verb::ALL.iter().filter(|verb| !has_other_words(**verb)) {
@@ -498,7 +498,7 @@ async fn an_address_in_use_has_drbds_number_and_why_remembers_it() {
     let why = world.ok(Verb::Why, "logs").await.text();
     assert!(why.contains("Address already in use") && why.contains("next: shimai up logs"), "{why}");
     drop(held);
-    // The resource comes up now; its disk has no metadata.
+    // The resource now starts, but its disk has no metadata.
     assert_eq!(world.ask(Verb::Up, "logs").await.code(), Some(119));
     world.ok(Verb::Down, "logs").await;
     let why = world.ok(Verb::Why, "logs").await.text();
@@ -514,7 +514,7 @@ async fn a_resource_is_not_taken_down_for_a_disk_that_cannot_be_used() {
     std::fs::File::create(world.folder.path().join("blank")).unwrap().set_len(DISK_BYTES).unwrap();
     std::fs::copy(world.folder.path().join("data0"), world.folder.path().join("torn")).unwrap();
     let torn = std::fs::File::options().write(true).open(world.folder.path().join("torn")).unwrap();
-    // The size of the metadata, in the superblock at the end.
+    // Corrupt the metadata size field in the superblock at the end of the disk.
     torn.write_all_at(&[0xff; 4], DISK_BYTES - 4096 + 0x40).unwrap();
     for (useless, code, next) in
         [("absent", 104, ""), ("blank", 119, "create-md data/1    (if the disk is the right one)"), ("torn", 119, "")]
@@ -560,7 +560,7 @@ async fn events_tell_what_comes_up_and_what_goes_down() {
     let acted = async {
         for verb in [Verb::Up, Verb::Down] {
             tokio::time::sleep(std::time::Duration::from_millis(700)).await;
-            // Logs has no metadata; it comes up without its disk.
+            // `logs` has no metadata, so it comes up diskless.
             world.ask(verb, "all").await;
         }
     };

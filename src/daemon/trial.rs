@@ -1,6 +1,6 @@
-//! An adjustment on trial: whoever was connected is connected again in time, or what ran before runs again.
+//! A trial adjustment: if the peers that were connected do not reconnect in time, the previous settings are restored.
 //!
-//! Not here: what is adjusted (`adjust`), how several nodes decide together (`rollout`).
+//! `adjust` makes the changes, and `rollout` coordinates several nodes.
 
 use std::time::Duration;
 
@@ -15,22 +15,22 @@ use crate::control::status::ResourceStatus;
 use crate::model::state::ConnectionState;
 use crate::replica::refusal::Refusal;
 
-/// How often is looked whether peers are back.
+/// The interval for checking whether the peers have reconnected.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// A change of a resource that runs, and the way back.
+/// A change to a running resource, with the previous configuration for a rollback.
 pub(super) struct Trial<'a> {
     node: &'a Node,
     config: &'a Config,
     difference: &'a Difference,
     former: Resource,
-    /// How many peers have to be there.
+    /// The number of peers that must be connected for the trial to succeed.
     goal: usize,
     patience: Duration,
 }
 
 impl<'a> Trial<'a> {
-    /// `None` if nothing runs that could be gone back to.
+    /// Prepares a trial. Returns `None` if the resource is not running, because there is nothing to roll back to.
     pub(super) fn of(
         node: &'a Node,
         config: &'a Config,
@@ -42,11 +42,12 @@ impl<'a> Trial<'a> {
         Some(Self { node, config, difference, former: running.resource(), goal, patience })
     }
 
-    /// `adjust --trial`, by who has the turn. The peers' nodes may have to be adjusted meanwhile, too.
+    /// Runs `adjust --trial` on this node only. The caller holds the resource's lock. The peers may need their own
+    /// `adjust` during the trial.
     pub(super) async fn run_alone(&self, out: &Out) -> Result<(), Problem> {
         let name = &self.former.name;
         if self.node.has_grants(name).is_some() {
-            // The manager could not stop it for that long, and a stop that fails has the node fenced.
+            // The manager could not stop the resource during the trial, and a failed stop gets the node fenced.
             let sentence =
                 format!("{name} is managed by the cluster, which applies a change to all of its nodes together");
             return Err(Problem::Cluster {

@@ -1,4 +1,4 @@
-//! From a request to what carries it out, within its deadline.
+//! Dispatches an admin request to its handler, and enforces its timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use super::{
 };
 use crate::control::{Options, Request, Response, Verb};
 
-/// Carries out a request; the line that ends its answer.
+/// Runs a request and returns its final response.
 pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Response {
     let subject = request.resource.as_deref().unwrap_or("all");
     out.waits_for(format!("{} {subject}", request.verb));
     tracing::debug!(id = request.id, verb = %request.verb, resource = subject, "asked");
     let work = perform(node, request, out);
-    // Still there when it is asked what was waited for.
+    // Keep the future alive after a timeout, so that `waited_for` still sees its subtasks.
     tokio::pin!(work);
     let result = match request.options.timeout_ms.map(Duration::from_millis) {
         None => work.await,
@@ -72,7 +72,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
         Verb::Shutdown => operate::shut_down(node, out).await,
         Verb::Events => events::watch(node, request, out).await?,
         Verb::SplitBrainShow | Verb::SplitBrainUndo | Verb::SplitBrainForget | Verb::SplitBrainResolve => {
-            // What `primary --force` would give up is asked for first.
+            // The CLI sends this query before `primary --force`, to find out what that would discard.
             if request.options.json && cluster::looks_after(node, request.resource.as_deref()).await {
                 cluster::wait_for_disks(node, request.resource.as_deref().unwrap_or_default(), out).await;
             }
@@ -86,7 +86,8 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
     Ok(Response::done())
 }
 
-/// An option that the verb does not know: one that has no effect must not be taken for one that has.
+/// Returns the name of an option that is set but does not apply to the verb. Ignoring it would suggest that it had an
+/// effect.
 fn foreign_option(request: &Request) -> Option<&'static str> {
     use Verb as V;
     let Options { force, discard_my_data, clear_bitmap, assume_clean, checkpoint, .. } = &request.options;

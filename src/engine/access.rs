@@ -1,7 +1,7 @@
-//! Who may open what over TCP: TLS, and the names that clients' certificates must have.
+//! Access control for NBD clients on TCP: TLS, and the names that client certificates must have.
 //!
-//! Invariants: a volume is allowed, not a name of it, so that no other name leads around the list; once anybody is named, all that is
-//! not allowed is refused, so that a misspelt resource opens nothing.
+//! Invariants: rules apply to volumes and not to export names, so an alias cannot bypass them. Once there is any rule,
+//! everything not allowed is refused, so a misspelt resource name grants no access.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -15,14 +15,15 @@ use super::nbd_client::Open;
 use super::tunnel::is_valid_for;
 use crate::nbd::{Catalogue, Export, Tls};
 
-/// TLS for NBD clients that come over TCP.
+/// The TLS settings for NBD clients on TCP.
 #[derive(Clone, Debug)]
 pub struct NbdTls {
-    /// Certificates, as they were read last. Looked at once for each connection.
+    /// The most recently loaded certificates. Each connection reads them once.
     pub config: watch::Receiver<Arc<ServerConfig>>,
-    /// Plain text is refused.
+    /// Whether unencrypted clients are refused.
     pub is_required: bool,
-    /// Of all resources. Empty: whoever has passed the handshake opens everything.
+    /// The `--nbd-allow` rules of all resources. If empty, every client that completes the handshake can open every
+    /// export.
     pub allowed: Arc<[AllowedClient]>,
 }
 
@@ -33,7 +34,8 @@ impl NbdTls {
     }
 }
 
-/// `RESOURCE[/VOLUME]=NAME`: a certificate for that DNS name or address opens that volume, or all of the resource.
+/// An access rule `RESOURCE[/VOLUME]=NAME`: a certificate for that DNS name or IP address may open that volume, or all
+/// volumes of the resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllowedClient {
     resource: String,
@@ -41,7 +43,7 @@ pub struct AllowedClient {
     name: ServerName<'static>,
 }
 
-/// Text that is no [`AllowedClient`].
+/// The error for text that cannot be parsed as an [`AllowedClient`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected RESOURCE[/VOLUME]=NAME, with a volume number and a DNS name or an address")]
 pub struct AllowedClientError;
@@ -61,7 +63,7 @@ impl FromStr for AllowedClient {
     }
 }
 
-/// The exports as one client finds them.
+/// The exports as one client sees them, filtered by the access rules and its certificate.
 pub(super) struct Guarded<'a> {
     pub(super) exports: &'a Exports<'a>,
     pub(super) allowed: &'a [AllowedClient],

@@ -1,13 +1,13 @@
-//! When the loop must wake though nothing happens: timers in the ring that stay armed from one pass to the next.
+//! Wakes the event loop at its next deadline, using ring timers that stay armed across passes.
 //!
-//! A limit on each wait would have the kernel read its clock, start a timer and cancel it in every pass, and nearly always for
-//! nothing: a deadline is seconds away, and moves on before it comes. So a deadline that is not earlier than a timer that runs
-//! already costs nothing; when that timer ends, the deadline of then is looked at.
+//! A timeout on every wait would make the kernel read its clock and start and cancel a timer in every pass. That is
+//! nearly always wasted, because deadlines are seconds away and move before they expire. Here a deadline needs no new
+//! timer unless it is earlier than all running ones. When a timer fires, the loop checks the current deadline.
 //!
-//! Invariants: whenever the loop waits without a limit, a timer runs that ends no later than the next deadline, or there is
-//! no deadline; a timer is forgotten only when its completion has come.
+//! Invariants: when the loop waits without a timeout, there is either no deadline or a timer that fires no later than
+//! it. A timer is removed only after its completion has arrived.
 //!
-//! Not here: what the deadlines are (their owners know).
+//! The loop's components compute their own deadlines.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use super::tag::Tag;
 use crate::io::ring::{Operation, Ring};
 use crate::model::time::Instant;
 
-/// Timers that run at once. Each was the earliest when it began, so there is one for a kind of deadline: a tick, a time-out, a
-/// ping, an age. What is beyond that limits the one wait.
+/// The maximum number of concurrent timers. Each was the earliest when it started, so there is about one per kind of
+/// deadline: tick, timeout, ping, age. Beyond this limit, the wait itself gets a timeout.
 const TIMERS_MAX: usize = 8;
 
-/// The timers that run.
+/// The timers that are armed in the ring.
 #[derive(Debug, Default)]
 pub(super) struct Alarm {
     timers: Vec<Timer>,
@@ -33,7 +33,8 @@ struct Timer {
 }
 
 impl Alarm {
-    /// How long the next wait may take at most, so that the deadline is not missed; `None`: until something completes.
+    /// Returns the timeout that the next wait needs in order to meet `deadline`, arming a timer instead if possible.
+    /// `None` means to wait for the next completion.
     pub(super) fn patience(&mut self, now: Instant, deadline: Option<Instant>, ring: &mut Ring) -> Option<Duration> {
         let deadline = deadline?;
         let left = deadline.since(now);
@@ -44,7 +45,7 @@ impl Alarm {
         if wakes_in_time || self.begin(left, deadline, ring) { None } else { Some(left) }
     }
 
-    /// Whether there is room for one more.
+    /// Arms a timer. Returns false if there are too many timers or the ring is full.
     fn begin(&mut self, left: Duration, ends_at: Instant, ring: &mut Ring) -> bool {
         let number = self.next_number;
         let timeout = Operation::Timeout { after: left };
@@ -56,7 +57,7 @@ impl Alarm {
         true
     }
 
-    /// A timer has ended.
+    /// Removes a timer that has fired.
     pub(super) fn on_ended(&mut self, number: u64) {
         self.timers.retain(|timer| timer.number != number);
     }

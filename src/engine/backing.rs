@@ -1,7 +1,7 @@
-//! Opening and locking a volume's backing stores. It may wait for a lock, so a helper thread does it.
+//! Opens and locks a volume's backing stores. This runs on a helper thread, because it may wait for a lock.
 //!
-//! Direct I/O works on stores with blocks of up to 4096 bytes (`local_disk::partial_blocks`). A store with larger blocks,
-//! or a file that ends within a block, is opened through the page cache even where `direct` is asked for.
+//! Direct I/O works on stores with blocks of up to 4096 bytes (`local_disk::partial_blocks`). A store with larger
+//! blocks, or a file that ends within a block, uses the page cache even if `direct` is requested.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,20 +19,21 @@ use crate::replica::event::{DeviceFacts, RememberedSizes};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::store::OpenedStore;
 
-/// Largest request we give a store at once, and tell the peer of: DRBD's own limit.
+/// The largest request that is sent to a store or advertised to the peer. It is DRBD's own limit.
 const IO_BYTES_MAX: u32 = 1 << 20;
 
 /// A volume's stores, open and locked.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) data: BlockFile,
-    /// `None`: internal metadata.
+    /// The external metadata device, or `None` for internal metadata.
     pub(super) metadata: Option<BlockFile>,
-    /// At which size of the disk its metadata was written last.
+    /// The disk sizes at which the metadata was last written.
     pub(super) remembered: Option<RememberedSizes>,
-    /// What was kept of its checkpoints.
+    /// The volume's saved checkpoint data, if any.
     pub(super) checkpoints: Option<Bytes>,
-    /// The transfers of data that the loop does itself. It waits for them, so none unless the page cache was asked for.
+    /// The kinds of data transfer that the event loop performs synchronously. They block the loop, so there are none
+    /// unless buffered I/O was requested.
     pub(super) inline: Punted,
     /// What the machine is told about the stores before the attach.
     pub(super) inspected: Option<Box<OpenedStore>>,
@@ -40,7 +41,7 @@ pub(super) struct Opened {
 }
 
 impl Opened {
-    /// Opens and locks what the paths name, waiting for locks at most until `patience` is over.
+    /// Opens and locks the data and metadata devices. `patience` is the timeout for each lock.
     pub(super) fn open(paths: &BackingPaths, direct: bool, patience: Duration) -> Result<Self, Refusal> {
         use ConfigurationRefusal as C;
         let data = open(&paths.data, direct, Claim::Whole, patience)
@@ -66,12 +67,12 @@ impl Opened {
         }
     }
 
-    /// Bytes of the device that holds the metadata, as it was opened.
+    /// Returns the size in bytes of the device that holds the metadata, as of when it was opened.
     pub(super) fn metadata_size(&self) -> u64 {
         self.metadata.as_ref().map_or(self.data.size(), BlockFile::size)
     }
 
-    /// Bytes of the devices now: data, metadata.
+    /// Measures the current sizes in bytes of the data device and the metadata device.
     pub(super) fn measure(&self) -> Result<(u64, u64), BlockFileError> {
         let data = self.data.measure_size()?;
         let Some(metadata) = &self.metadata else { return Ok((data, data)) };
@@ -80,7 +81,8 @@ impl Opened {
     }
 }
 
-/// What a volume wants of its metadata device: a slot, where several volumes share one.
+/// Returns the part of the metadata device that a volume locks: its slot if the device is shared, otherwise the whole
+/// device.
 pub(super) fn slot_claim(slot: Option<u8>) -> Claim {
     match slot {
         Some(slot) => Claim::Part { start: u64::from(slot) * INDEXED_AREA_BYTES, bytes: INDEXED_AREA_BYTES },

@@ -1,14 +1,14 @@
-//! Answers `BLOCK_STATUS`: holes from the backing file, what the peer lacks from the bitmap.
+//! Answers NBD `BLOCK_STATUS` queries. Holes come from the backing file, and out-of-sync blocks from the bitmap.
 //!
 //! ```text
-//!   Idle ──a query wants holes──► Seeking ──found──► Idle
-//!                                    └──patience──► Abandoned ──found──► Idle
+//!   Idle ──a query needs holes──► Seeking ──found──► Idle
+//!                                    └──timeout──► Abandoned ──found──► Idle
 //! ```
 //!
-//! Invariants: queries take turns, one in a pass of the loop, so that reads and writes get theirs; at most one is with the disk; where
-//! the disk cannot say, fails or hangs, the answer is "data", which is always true.
+//! Invariants: at most one query advances per pass of the loop, so reads and writes are not starved. At most one hole
+//! search is in flight. If the disk cannot report holes, fails or hangs, the reply is "data", which is always valid.
 //!
-//! Not here: when a hole may be believed (`replica::block_status`).
+//! `replica::block_status` decides when a hole can be trusted.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -25,10 +25,10 @@ use crate::nbd::status::{Context, Query};
 use crate::nbd::{NbdErrno, Reply};
 use crate::replica::block_status::DiskStamp;
 
-/// How long a query waits for its turn and for its holes: a third of the time after which Linux's NBD client gives a request up.
+/// The timeout for a query's queueing and hole search: a third of the request timeout of Linux's NBD client.
 const SEEK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// A client's query of a volume.
+/// A client's `BLOCK_STATUS` query for one volume.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) id: RequestId,
@@ -49,7 +49,7 @@ enum Seek {
     Abandoned,
 }
 
-/// The queries of all clients; as many as these may have in flight.
+/// The queue of all clients' `BLOCK_STATUS` queries. The clients' in-flight limits bound its length.
 #[derive(Debug, Default)]
 pub(super) struct BlockStatus {
     waiting: VecDeque<Question>,
@@ -69,7 +69,8 @@ impl BlockStatus {
         }
     }
 
-    /// Takes one step, when the machine has heard of all that has happened.
+    /// Advances one query, and returns its reply if it is complete. Call this only after the replica has received all
+    /// pending events.
     pub(super) fn advance(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
         if self.next_deadline()? > exports.now {
             return None;
@@ -91,7 +92,7 @@ impl BlockStatus {
         self.seek = Seek::Idle;
         let question = self.waiting.pop_front()?;
         let Question { volume, query, .. } = &question;
-        // Only whole sectors are told of as holes.
+        // Only whole sectors are reported as holes.
         let range = query.range.start / SECTOR_BYTES * SECTOR_BYTES..query.range.end.next_multiple_of(SECTOR_BYTES);
         let find = |file| Operation::FindHoles { file, range, holes_max: query.extents_max };
         if query.contexts.contains(&Context::Allocation)
@@ -106,7 +107,7 @@ impl BlockStatus {
         Some(question.answer(&[], exports))
     }
 
-    /// When `advance` has something to do.
+    /// Returns the time at which `advance` next has work to do.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let at_once = Instant::default();
         match &self.seek {
@@ -129,7 +130,7 @@ impl Question {
             Context::Allocation => Some(query.answer(context, holes.iter().copied().map(bytes))),
             Context::Bitmap { name, .. } => {
                 let changes = exports.resource.checkpoints(volume).get(&CheckpointId(name))?;
-                // A disk that is behind has not seen all changes yet.
+                // A disk that is not UpToDate has not seen all changes yet.
                 let is_current = exports.resource.volume_facts(volume).disk == DiskState::UpToDate;
                 is_current.then(|| query.answer(context, changes.within(query.range.clone())))
             }

@@ -1,10 +1,10 @@
-//! Why a volume has no disk: what its last attach died of, who detached it, or the error after which it was given up.
+//! Records why a volume is diskless: a failed attach, an operator's detach, or the I/O error that detached the disk.
 //!
-//! What is remembered is about the disk that was there last: an attach that ends well forgets it, also one whose asker has
-//! gone, and a new error replaces the one that a disk has survived.
+//! The reason refers to the most recent disk. A successful attach clears it, even if its client has disconnected. A new
+//! error replaces one that the disk survived.
 //!
-//! For people alone. The machine decides what becomes of a disk and does not remember it; an operator who finds the volume
-//! Diskless hours later wants to know whether to look for a full file system or a colleague.
+//! This is only for display. The replica decides what happens to a disk, but keeps no reason. An operator who finds the
+//! volume Diskless hours later needs to know whether, say, a file system filled up or a colleague detached it.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +13,23 @@ use crate::control::refusal::ConfigurationRefusal;
 use crate::model::ids::CommandId;
 use crate::replica::refusal::{Code, Refusal};
 
-/// What is told of a disk that an operator let go.
+/// The reason shown for a disk that an operator detached.
 const DETACHED: &str = "an operator detached it";
 
-/// What is known of each volume's last disk.
+/// The reason why each volume lost its disk, or failed to attach one.
 #[derive(Debug)]
 pub(super) struct DiskReasons {
     volumes: Vec<Option<String>>,
-    /// Commands under way, with the volume and what it means if they succeed.
+    /// The attach and detach commands in progress, each with its volume and stage.
     commands: BTreeMap<CommandId, (usize, Aim)>,
 }
 
-/// What a command is to do with a disk.
+/// The kind and stage of a command on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Aim {
-    /// To attach; the stores are being opened.
+    /// An attach whose stores are still being opened.
     Open,
-    /// To attach; the machine has the stores.
+    /// An attach whose stores were handed to the replica.
     Attach,
     Detach,
 }
@@ -39,12 +39,12 @@ impl DiskReasons {
         Self { volumes: vec![None; volumes], commands: BTreeMap::new() }
     }
 
-    /// Somebody asks for it; the outcome follows.
+    /// Registers an attach or detach command that has started.
     pub(super) fn begin(&mut self, id: CommandId, volume: usize, aim: Aim) {
         self.commands.insert(id, (volume, aim));
     }
 
-    /// How a command ended, if it was one about a disk.
+    /// Records the result of a command, if it was an attach or detach.
     pub(super) fn complete(&mut self, id: CommandId, result: &Result<(), Refusal>) {
         match (self.commands.remove(&id), result) {
             (Some((volume, Aim::Open | Aim::Attach)), Ok(())) => self.set(volume, None),
@@ -54,7 +54,8 @@ impl DiskReasons {
         }
     }
 
-    /// The stores are open; from here on the attach goes to its end, whoever waits for it.
+    /// Records that an attach has opened its stores. From here on it runs to completion, even if its client stops
+    /// waiting.
     pub(super) fn opened(&mut self, id: CommandId) {
         if let Some((volume, aim @ Aim::Open)) = self.commands.get_mut(&id) {
             *aim = Aim::Attach;
@@ -82,14 +83,16 @@ impl DiskReasons {
         refusal
     }
 
-    /// Nobody waits for the outcome. Only what is still being opened has none.
+    /// Handles a command whose client has stopped waiting. Only an attach that is still opening its stores is
+    /// cancelled.
     pub(super) fn give_up(&mut self, id: CommandId) {
         if matches!(self.commands.get(&id), Some((_, Aim::Open))) {
             self.commands.remove(&id);
         }
     }
 
-    /// The disk has failed at something. While it is there that is news; what comes after it was given up is a consequence.
+    /// Records a disk error. While the disk is attached (`is_there`), it replaces the reason. Errors after a detach are
+    /// only consequences, and do not.
     pub(super) fn failed(&mut self, volume: usize, is_there: bool, error: &str) {
         if is_there || self.of(volume).is_none() {
             self.set(volume, Some(error.to_owned()));

@@ -1,7 +1,8 @@
-//! A resource's volumes as NBD exports: `resource` (its first volume) and `resource/volume`.
+//! Presents a resource's volumes as NBD exports: `resource` (its first volume) and `resource/volume`.
 //!
-//! Under the cluster manager either may end with `@TENURE`. That name is open in this tenure only: a client with a cache that connects anew
-//! by it cannot write old pages over what another node has served meanwhile.
+//! Under the cluster manager, either name may end with `@TENURE`. Such a name is valid only during that tenure. So a
+//! client with a cache that reconnects by it cannot write stale pages over data that another node has served in
+//! between.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use super::local_disk::LocalDisks;
 use super::nbd_client::Open;
 use super::resource::Images;
 
-/// The last part of the name of an image that a snapshot keeps.
+/// The last component of an undo snapshot's export name.
 const BEFORE: &str = "before-split-brain";
 
 /// The suffix of a volume's name under which it claims to have [`GROWABLE_BYTES`]. It is for nbdfuse, which cannot change
@@ -28,12 +29,12 @@ pub(super) const GROWABLE: &str = "/growable";
 /// The largest size of a volume in DRBD, 1 PiB.
 const GROWABLE_BYTES: u64 = 1 << 50;
 
-/// What a negotiating client sees; made anew for each time it asks.
+/// A resource's exports as a negotiating client sees them. It is rebuilt for each client request.
 pub(super) struct Exports<'a> {
     pub(super) settings: &'a Settings,
     pub(super) resource: &'a Resource,
     pub(super) disks: &'a LocalDisks,
-    /// Volumes of which the image that a snapshot keeps is shown.
+    /// The volumes whose undo snapshot is exported.
     pub(super) undo_shown: &'a BTreeSet<usize>,
     pub(super) images: Option<&'a Images>,
     /// The checkpoint whose images ended last, and why.
@@ -77,7 +78,8 @@ impl Exports<'_> {
             read_only: false,
             block_bytes_min: if self.allows_two_primaries() { SECTOR_BYTES as u32 } else { 1 },
             rotational: self.disks.is_rotational(volume),
-            // A trimmed range reads as zeroes on both replicas. Where they would have to be written nothing is won by it.
+            // A trimmed range reads as zeroes on both replicas. Trim gains nothing if the zeroes would have to be
+            // written.
             may_trim: self.disks.zeroes_fast(volume),
             may_write_zeroes: true,
             multi_conn: true,
@@ -85,12 +87,13 @@ impl Exports<'_> {
         }
     }
 
-    /// Then the peer might write to a sector while a part of it is replaced here.
+    /// Whether `allow-two-primaries` is set. If so, sub-sector writes are unsafe, because the peer might write the same
+    /// sector concurrently.
     pub(super) fn allows_two_primaries(&self) -> bool {
         self.settings.peers.iter().any(|peer| peer.allow_two_primaries)
     }
 
-    /// What a name means.
+    /// Resolves an export name to a volume, an undo snapshot or a checkpoint image.
     pub(super) fn named(&self, name: &str) -> Option<Open> {
         let among =
             |all: Vec<(String, usize)>| all.into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume);
@@ -154,7 +157,7 @@ pub(super) fn image_name(settings: &Settings, volume: usize, id: CheckpointId) -
     format!("{}/{}/{id}", settings.name, settings.volumes[volume].number)
 }
 
-/// Why a client must go elsewhere, and where to, if that is known.
+/// Builds the refusal message for a node that is not Primary. It names the Primary if that is known.
 fn not_primary(status: &ResourceStatus) -> String {
     let primary = status.peers.iter().find(|peer| peer.role == Role::Primary);
     let here = format!("{} is {} here", status.name, status.role);
@@ -164,7 +167,7 @@ fn not_primary(status: &ResourceStatus) -> String {
     }
 }
 
-/// All names, each with the index of its volume.
+/// Returns the export names of all volumes, each with its volume's index.
 pub(super) fn names(settings: &Settings) -> Vec<(String, usize)> {
     let whole = (!settings.volumes.is_empty()).then(|| (settings.name.clone(), 0));
     let each = settings.volumes.iter().enumerate();
@@ -174,8 +177,8 @@ pub(super) fn names(settings: &Settings) -> Vec<(String, usize)> {
         .collect()
 }
 
-/// What the images are called that snapshots keep: `RESOURCE/VOLUME/before-split-brain`, and the first that is shown also
-/// `RESOURCE/before-split-brain`.
+/// Returns the export names of the undo snapshots in `shown`: `RESOURCE/VOLUME/before-split-brain` for each, and also
+/// `RESOURCE/before-split-brain` for the first.
 pub(super) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(String, usize)> {
     let name = &settings.name;
     let first = shown.first().map(|volume| (format!("{name}/{BEFORE}"), *volume));
@@ -186,7 +189,7 @@ pub(super) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(S
     first.into_iter().chain(each).collect()
 }
 
-/// The volume that a client means; the empty name is the first volume's.
+/// Returns the index of the volume that an export name refers to. The empty name means the first volume.
 fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
     let (name, _) = split_tenure(name);
     if name.is_empty() {
@@ -195,7 +198,7 @@ fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
     names(settings).into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume)
 }
 
-/// A name without its tenure, and that, if it has one.
+/// Splits an export name into the plain name and its `@TENURE` number, if it has one.
 fn split_tenure(name: &str) -> (&str, Option<u64>) {
     let name = name.strip_suffix(GROWABLE).unwrap_or(name);
     let split = name.rsplit_once('@').and_then(|(plain, tenure)| Some((plain, Some(tenure.parse().ok()?))));

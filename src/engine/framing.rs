@@ -1,60 +1,61 @@
-//! Where payloads lie in a received stream: just enough of the framing to receive them at aligned addresses.
+//! Locates payloads in a received stream. It parses just enough of the framing to receive them at aligned addresses.
 //!
-//! Nothing is decided by it. Bytes reach the machines in order and unchanged whatever is thought of them here; a frame
-//! that is not understood only costs a copy. So it looks at magic, kind and length, and checks nothing else.
+//! This is only an optimization. The bytes reach the state machines in order and unchanged in any case, and an
+//! unrecognized frame only costs a copy. So only the magic, type and length are read, and nothing else is validated.
 
 use crate::model::units::SECTOR_BYTES;
 use crate::nbd::terms::Headers;
 use crate::nbd::validate::has_payload;
 use crate::nbd::wire::{DecodeError, RequestHeader};
 
-/// The longest payload that is worth an aligned place: what an NBD client may send at once.
+/// The longest payload that gets an aligned buffer: the most that an NBD client may send in one request.
 const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 
 const LINK_MAGIC_80: u32 = 0x8374_0267;
 const LINK_MAGIC_95: u16 = 0x835a;
 const LINK_MAGIC_100: u32 = 0x8620_ec20;
-/// `Data`, `DataReply`, `ResyncDataReply`: a head of 24 bytes, perhaps a digest, blocks.
+/// The command codes of `Data`, `DataReply` and `ResyncDataReply`. These packets have a 24-byte header, an optional
+/// digest, then the data.
 const LINK_BLOCKS: std::ops::RangeInclusive<u16> = 0..=2;
 const LINK_BLOCKS_HEAD_BYTES: usize = 24;
 
-/// Which stream it is.
+/// The framing protocol of a received stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
-    /// Not known (an NBD client negotiating), or lost.
+    /// The framing is unknown: an NBD client is still negotiating, or a frame was not recognized.
     Opaque,
     /// Requests of an NBD client.
     Nbd,
-    /// The same with 64-bit headers.
+    /// Requests of an NBD client with extended (64-bit) headers.
     NbdExtended,
-    /// Packets of a peer.
+    /// DRBD packets from a peer.
     Link,
 }
 
-/// What the beginning of a frame says.
+/// The result of inspecting the start of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// So many bytes are needed to say.
+    /// This many header bytes are needed to classify the frame.
     Head(usize),
-    /// So many bytes of no interest follow.
+    /// This many bytes follow, and they need no alignment.
     Plain(usize),
     /// A payload follows.
     Payload(Payload),
-    /// This is no frame.
+    /// The bytes are not a valid frame.
     Lost,
 }
 
-/// A payload that should lie aligned.
+/// A payload that should be received at an aligned address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Payload {
-    /// Length, `lead` included.
+    /// The length in bytes, including `lead`.
     pub(super) bytes: usize,
-    /// Bytes before the part that is to be aligned (a digest).
+    /// The length of the digest that precedes the data to be aligned.
     pub(super) lead: usize,
 }
 
 impl Framing {
-    /// The fewest bytes that a frame has, and that `judge` wants to see.
+    /// The minimum length of a frame, which is also the least that `judge` needs.
     pub(super) const fn head_bytes_min(self) -> usize {
         match self {
             Self::Opaque => 0,
@@ -64,7 +65,7 @@ impl Framing {
         }
     }
 
-    /// Bytes of a head that has a payload behind it, where they are the same in every version.
+    /// The length of a header that precedes a payload, if that is the same in every protocol version.
     pub(super) const fn payload_head_bytes(self) -> Option<usize> {
         match self {
             Self::Nbd | Self::NbdExtended => Some(self.head_bytes_min()),
@@ -72,7 +73,7 @@ impl Framing {
         }
     }
 
-    /// Looks at the first bytes of a frame.
+    /// Classifies a frame from its first bytes.
     pub(super) fn judge(self, mut head: &[u8]) -> Frame {
         if head.len() < self.head_bytes_min() {
             return Frame::Head(self.head_bytes_min());
@@ -109,7 +110,7 @@ fn judge_link(head: &[u8]) -> Frame {
     if head.len() < head_bytes { Frame::Head(head_bytes) } else { payload(length - LINK_BLOCKS_HEAD_BYTES) }
 }
 
-/// Blocks are whole sectors, so what is over is a digest before them.
+/// Describes a payload of `bytes` bytes. The data consists of whole sectors, so any remainder is a leading digest.
 fn payload(bytes: usize) -> Frame {
     let lead = bytes % SECTOR_BYTES as usize;
     if bytes == lead || bytes > PAYLOAD_BYTES_MAX {

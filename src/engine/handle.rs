@@ -1,7 +1,7 @@
-//! How the rest of the program reaches a resource's thread: a mailbox of commands, each with a way to answer.
+//! The interface to a resource's thread: a mailbox of commands, each with a reply callback.
 //!
-//! An answer is a closure that the resource's thread calls once; it must not block (send into a channel). A message that
-//! can no longer be answered is dropped with its closure, so that whoever waits on the other end of a channel wakes.
+//! The resource's thread calls each callback once. A callback must not block; it should send into a channel. A message
+//! that can no longer be answered is dropped with its callback, which wakes the channel's receiver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,19 +32,19 @@ use crate::replica::event::{Command, DiskError, Event};
 use crate::replica::refusal::Refusal;
 use crate::replica::{DifferenceRequest, Differences};
 
-/// Messages that wait for a resource's thread: far more than operators type, few enough to notice a thread that hangs.
+/// The capacity of a resource's mailbox: far more than operators generate, but small enough to reveal a hung thread.
 const MESSAGES_MAX: usize = 1024;
 
 /// Called once, on the resource's thread, with the outcome of a command.
 pub type Answer = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
 
-/// Called once, on the resource's thread, with how the resource looks.
+/// Called once, on the resource's thread, with the resource's status.
 pub type StatusAnswer = Box<dyn FnOnce(ResourceStatus) + Send>;
 
-/// The same, with what monitoring wants besides.
+/// Called once, on the resource's thread, with the resource's status and its additional monitoring data.
 pub type VitalsAnswer = Box<dyn FnOnce(ResourceStatus, Vitals) + Send>;
 
-/// Called once, on the resource's thread, with what there is of a split brain.
+/// Called once, on the resource's thread, with the split-brain report.
 pub type SplitBrainAnswer = Box<dyn FnOnce(SplitBrainReport) + Send>;
 
 /// Called once, on the resource's thread, with its checkpoints.
@@ -59,53 +59,53 @@ pub(crate) type SizeWatcher = Box<dyn Fn() + Send>;
 /// Called on the resource's thread with the size of all differences in bytes, whenever that changes.
 pub(crate) type DifferenceWatcher = Box<dyn Fn(u64) + Send>;
 
-/// How long a helper waits before it tries again to leave a message.
+/// The delay before a helper thread retries posting to a full mailbox.
 const MAILBOX_PAUSE: Duration = Duration::from_millis(2);
 
 /// Why a resource cannot be run or reached.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// No ring.
+    /// The I/O ring cannot be set up.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// No listener for clients.
+    /// A listening socket for NBD clients cannot be opened.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// No listener for peers.
+    /// A listening socket for peers cannot be opened.
     #[error(transparent)]
     Listen(SocketError),
-    /// The nodes would replicate in clear text.
+    /// `tls yes` is set but the daemon has no link certificates, so replication would be unencrypted.
     #[error("`tls yes` needs certificates: start shimaid with --link-tls-certificates DIR")]
     NoCertificates,
-    /// No thread, no mailbox.
+    /// A system call failed, such as creating the thread or its mailbox.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was attempted.
+        /// The operation that failed.
         action: &'static str,
-        /// Why not.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The lists of the specification do not fit each other.
+    /// A list in the specification has a different length than the settings require.
     #[error("{what}: got {found}, but the settings have {expected}")]
     Mismatch {
-        /// Which list.
+        /// The name of the list.
         what: &'static str,
-        /// Its length.
+        /// The actual length.
         found: usize,
-        /// What it should be.
+        /// The required length.
         expected: usize,
     },
-    /// The thread has ended.
+    /// The resource's thread has exited.
     #[error("the resource is not running")]
     NotRunning,
-    /// The thread does not read its messages.
+    /// The mailbox is full, because the thread is not reading it.
     #[error("the resource is not responding: {0} messages are queued for it")]
     Busy(usize),
 }
 
 /// A message to a resource's thread.
 pub(super) enum Control {
-    /// For the machine.
+    /// A command for the replica state machine.
     Command { id: CommandId, command: Command, answer: Answer },
     /// The digests that go with the `Adjust` command of this id, which follows.
     Digests { id: CommandId, digests: Vec<Digests> },
@@ -113,9 +113,9 @@ pub(super) enum Control {
     DiskReason { volume: usize, sentence: String },
     /// A question or a client from the port that all resources share.
     SharedPort(FromSharedPort),
-    /// A word of the cluster manager.
+    /// An event from the cluster manager.
     Manager(Event),
-    /// Open and lock the volume's backing store, then tell the machine.
+    /// Open and lock the volume's backing store, then tell the replica to attach it.
     Attach { id: CommandId, volume: usize, force: bool, answer: Answer },
     /// A `Command::Resize` that may cut off the volume's contents.
     ForcedResize { id: CommandId, volume: usize, command: Command, answer: Answer },
@@ -123,17 +123,17 @@ pub(super) enum Control {
     StoreFinding { volume: usize, finding: Finding },
     /// Asks what is notable about the attached stores.
     StoreNotes(Box<dyn FnOnce(Vec<StoreNote>) + Send>),
-    /// From the helper that opened a store.
+    /// A helper thread has finished opening a volume's stores.
     Opened { id: CommandId, volume: usize, opened: Result<Box<Opened>, Refusal> },
-    /// Look whether a resync is under way that one of the volumes' is to come after.
+    /// Check again whether a resync is running that a volume must wait for (`resync-after`).
     ResyncOrder,
-    /// From the thread that wrote where a disk's metadata is.
+    /// A helper thread has finished recording the location of a disk's metadata.
     Remembered { ticket: Ticket, result: Result<(), DiskError> },
-    /// From the thread that ran a handler.
+    /// A handler has exited.
     HandlerEnded { id: HandlerId, exit: Option<u8> },
-    /// From the thread that writes snapshots.
+    /// A result from the thread that writes undo snapshots.
     Stored(Stored),
-    /// What is there of a split brain?
+    /// Requests the split-brain report.
     SplitBrain { ranges_max: usize, answer: SplitBrainAnswer },
     /// Wait for a verify, or inspect or repair what it found.
     Difference { id: CommandId, volume: usize, request: DifferenceRequest, answer: Answer },
@@ -145,35 +145,35 @@ pub(super) enum Control {
     WatchSizes(SizeWatcher),
     /// Report changes of disks, connection and size from now on.
     Observe(super::Observe),
-    /// Show, or do not show any more, the image that a volume's snapshot keeps.
+    /// Start or stop exporting a volume's undo snapshot.
     Undo { volume: usize, show: bool, answer: Answer },
     /// Make a checkpoint, and export its images.
     Checkpoint { command: CommandId, id: CheckpointId, since: Option<CheckpointId>, answer: Answer },
-    /// Which are there?
+    /// Requests the list of checkpoints.
     Checkpoints(CheckpointsAnswer),
-    /// Keep the images of this one no longer.
+    /// Stop keeping and exporting the images of this checkpoint.
     Release(CheckpointId),
-    /// From the thread that keeps an image.
+    /// A result from the thread that maintains a checkpoint image.
     Image { id: CheckpointId, volume: usize, done: Done },
-    /// Addresses and buffer sizes of connections, one for each peer, from the next one on.
+    /// Set each peer's addresses and buffer sizes for future connections.
     Tune { peers: Vec<PeerAddresses>, answer: Answer },
-    /// Who gave this command waits no more.
+    /// The sender of this command has stopped waiting for it.
     GiveUp(CommandId),
-    /// How does it look?
+    /// Requests the resource's status.
     Status(StatusAnswer),
-    /// The same for monitoring.
+    /// Requests the status and the additional monitoring data.
     Vitals(VitalsAnswer),
-    /// Let clients go, demote, disconnect, detach; then end. Refused: go on.
+    /// Disconnect the clients, demote, disconnect, detach and exit. If the replica refuses, keep running.
     StopGracefully(Answer),
-    /// End now, as if killed, but with everything in flight waited for.
+    /// Exit immediately, as in a crash, but wait for the I/O in flight.
     StopNow,
 }
 
-/// What both sides share.
+/// A resource's mailbox, shared by its thread and all senders.
 #[derive(Clone)]
 pub(super) struct Post {
     pub(super) mailbox: Mailbox<Control>,
-    /// The thread reads no more.
+    /// Whether the thread has stopped reading the mailbox.
     pub(super) is_closed: Arc<AtomicBool>,
 }
 
@@ -187,8 +187,8 @@ impl Post {
         Ok(())
     }
 
-    /// The same of a helper's word that the resource waits for: if there is no room now, the helper waits. If the resource is
-    /// gone meanwhile nobody asks any more. Not for the resource's own thread, which would wait for itself.
+    /// Posts a helper thread's result, and blocks while the mailbox is full. Drops the message if the resource has
+    /// stopped. The resource's own thread must not call this, because it would deadlock.
     pub(super) fn deliver(&self, mut message: Control) {
         while !self.is_closed.load(Ordering::SeqCst) {
             match self.mailbox.post(message) {
@@ -200,7 +200,7 @@ impl Post {
         }
     }
 
-    /// Nobody reads any more: what is in the box is dropped unanswered.
+    /// Marks the mailbox as closed, and drops the queued messages without a reply.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.mailbox.drain(&mut Vec::new());
@@ -223,10 +223,11 @@ impl std::fmt::Debug for ResourceHandle {
 }
 
 impl ResourceHandle {
-    /// Starts the resource's thread: Secondary, without disk and connection, its addresses taken. Returns when it runs.
+    /// Starts the resource's thread, and returns once it is running. The resource begins as Secondary, diskless and
+    /// disconnected, with its addresses bound.
     ///
     /// # Errors
-    /// No ring, no thread, an address in use, or a specification that contradicts itself.
+    /// The ring or the thread cannot be created, an address is in use, or the specification is inconsistent.
     pub fn spawn(spec: ResourceSpec) -> Result<Self, EngineError> {
         Self::spawn_extended(spec, Extensions::default())
     }
@@ -250,7 +251,7 @@ impl ResourceHandle {
             .name(format!("data-{name}"))
             .spawn(move || run(spec, extensions, theirs, &ready))
             .map_err(system("start a thread"))?;
-        // An error of `recv` means that the thread died before it said anything.
+        // A `recv` error means that the thread died before it reported its startup result.
         let io_backend = started.recv().map_err(|_| EngineError::NotRunning)??;
         Ok(Self { name, post, next_command: AtomicU64::new(1), io_backend, thread: Some(thread) })
     }
@@ -267,7 +268,7 @@ impl ResourceHandle {
         &self.name
     }
 
-    /// Gives the machine a command. The id is for [`give_up`](Self::give_up).
+    /// Sends a command to the replica. Returns an id for [`give_up`](Self::give_up).
     ///
     /// # Errors
     /// The resource cannot be reached; `answer` is dropped.
@@ -300,7 +301,7 @@ impl ResourceHandle {
         ExportSource { resource: self.name.clone(), post: self.post.clone() }
     }
 
-    /// What the cluster manager says: what it grants, whose copies count, who the peers are.
+    /// Sends an event from the cluster manager: a grant, the in-sync set, or the expected peers.
     ///
     /// # Errors
     /// As for `command`.
@@ -336,7 +337,8 @@ impl ResourceHandle {
         self.post.post(Control::StoreNotes(answer))
     }
 
-    /// Between which addresses connections are made, and how, from the next one on; refused if an own address cannot be had.
+    /// Sets the addresses and socket options for future peer connections. The resource refuses if it cannot bind a
+    /// local address.
     ///
     /// # Errors
     /// As for `command`.
@@ -344,7 +346,7 @@ impl ResourceHandle {
         self.post.post(Control::Tune { peers, answer })
     }
 
-    /// Nobody waits for that command's answer any more.
+    /// Notifies the resource that the caller has stopped waiting for command `id`.
     ///
     /// # Errors
     /// As for `command`.
@@ -352,7 +354,7 @@ impl ResourceHandle {
         self.post.post(Control::GiveUp(id))
     }
 
-    /// Asks how the resource looks.
+    /// Requests the resource's status.
     ///
     /// # Errors
     /// As for `command`.
@@ -360,12 +362,12 @@ impl ResourceHandle {
         self.post.post(Control::Status(answer))
     }
 
-    /// As [`Self::status`], with what monitoring wants besides.
+    /// As [`Self::status`], with the additional monitoring data.
     pub fn vitals(&self, answer: VitalsAnswer) -> Result<(), EngineError> {
         self.post.post(Control::Vitals(answer))
     }
 
-    /// Asks what there is of a split brain, with at most so many ranges of each volume.
+    /// Requests the split-brain report, with at most `ranges_max` ranges per volume.
     ///
     /// # Errors
     /// As for `command`.
@@ -405,7 +407,7 @@ impl ResourceHandle {
         self.post.post(Control::WatchDifferences(notify))
     }
 
-    /// Exports the image that a volume's snapshot keeps, read-only, or ends that.
+    /// Starts a read-only export of a volume's undo snapshot if `show` is set, and otherwise stops it.
     ///
     /// # Errors
     /// As for `command`.
@@ -426,7 +428,7 @@ impl ResourceHandle {
         self.post.post(Control::Checkpoint { command: self.next_id(), id, since, answer })
     }
 
-    /// Asks which checkpoints there are.
+    /// Requests the list of checkpoints.
     ///
     /// # Errors
     /// As for `command`.
@@ -442,13 +444,13 @@ impl ResourceHandle {
         self.post.post(Control::Release(id))
     }
 
-    /// Closes the clients' connections, demotes, disconnects and detaches; when that is done the thread ends and
-    /// `answer` is called. If the machine refuses, the resource goes on running. Requests that are frozen keep their
-    /// clients and so the thread: whoever cannot wait asks for `stop_now` later.
+    /// Closes the client connections, demotes, disconnects and detaches. Then the thread exits and `answer` is called.
+    /// If the replica refuses, the resource keeps running. Frozen requests keep their clients, and so the thread,
+    /// alive; a caller that cannot wait should then call `stop_now`.
     ///
     /// # Errors
-    /// Too many messages wait. That the thread has ended is no error: it may have done so because of this message, before
-    /// we looked. If it ended earlier the answer is dropped.
+    /// The mailbox is full. A thread that has exited is not an error, because this message may already have stopped it.
+    /// If it had exited earlier, `answer` is dropped.
     pub fn stop_gracefully(&self, answer: Answer) -> Result<(), EngineError> {
         match self.post.post(Control::StopGracefully(answer)) {
             Err(EngineError::NotRunning) => Ok(()),
@@ -456,10 +458,10 @@ impl ResourceHandle {
         }
     }
 
-    /// Ends the thread as it stands. What was acknowledged is on the disks; the metadata says that there was a crash.
+    /// Stops the thread immediately. Acknowledged writes are on the disks, and the metadata indicates a crash.
     ///
     /// # Errors
-    /// Too many messages wait. That the thread has ended already is no error.
+    /// The mailbox is full. A thread that has already exited is not an error.
     pub fn stop_now(&self) -> Result<(), EngineError> {
         match self.post.post(Control::StopNow) {
             Err(EngineError::NotRunning) => Ok(()),
@@ -467,7 +469,7 @@ impl ResourceHandle {
         }
     }
 
-    /// Waits until the thread has ended, which somebody must have asked for. False if it panicked.
+    /// Waits for the thread to exit. A stop must have been requested. Returns false if the thread panicked.
     pub fn join(mut self) -> bool {
         self.thread.take().is_none_or(|thread| thread.join().is_ok())
     }
@@ -492,7 +494,7 @@ impl Drop for ResourceHandle {
     }
 }
 
-/// The life of the thread. `Post::close` also runs when it panics, so that nobody waits for ever.
+/// The main function of a resource's thread. `Post::close` also runs on a panic, so that no caller waits forever.
 fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sender<Result<Backend, EngineError>>) {
     struct CloseAtEnd(Post);
     impl Drop for CloseAtEnd {

@@ -1,10 +1,11 @@
-//! Runs the handlers that the machine asks for: each on a thread of its own, with DRBD's environment and a deadline.
+//! Runs the handlers that the replica requests, each on its own thread, with DRBD's environment and a timeout.
 //!
-//! A handler is a line for `/bin/sh -c`, in a process group of its own. Like the kernel's helper it gets few variables: a
-//! home, a terminal, a path, `DRBD_*`, and what our own tools need to find this daemon. Its output goes to the log. The resource's loop never waits for it; how it ended
-//! comes back as a message. Those who watch events hear of its begin, and of its end before anything follows from that.
+//! A handler is a command for `/bin/sh -c`, run in its own process group. Like the kernel's helper, it gets a minimal
+//! environment: `HOME`, `TERM`, `PATH`, `DRBD_*`, and the variables that shimai's tools need to find this daemon. Its
+//! output goes to the log. The event loop never waits for it; its exit status arrives as a message. `events` clients
+//! are notified of its start, and of its exit before the exit has any effect.
 //!
-//! Not here: when a handler runs, and what its exit code means (`replica`).
+//! `replica` decides when a handler runs and what its exit code means.
 
 use std::net::SocketAddr;
 
@@ -20,14 +21,15 @@ use crate::model::state::DiskState;
 use crate::replica::event::Event;
 use crate::replica::handler::Handler;
 
-/// Where handlers look for programs: what the kernel's helper is given, and before it the places where `drbdadm` and
-/// `drbdsetup` are links to us.
+/// The `PATH` of handlers: that of the kernel's helper, preceded by the directories where `drbdadm` and `drbdsetup`
+/// link to shimai.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/sbin:/usr/sbin:/bin:/usr/bin";
 
-/// What is said of a handler that could not be run: what a shell says of a command that it does not find.
+/// The wait status reported for a handler that could not be run: the shell's code for "command not found".
 const NOT_RUN: u32 = 127 << 8;
 
-/// Begins a run; `Control::HandlerEnded` comes when it has ended, however that was. One that cannot begin has ended at once.
+/// Starts a handler. `Control::HandlerEnded` is posted when it exits, for any reason. If it cannot be started, this
+/// returns the `HandlerEnded` event directly.
 pub(super) fn begin(
     spec: &ResourceSpec,
     status: &ResourceStatus,
@@ -63,14 +65,15 @@ pub(super) fn begin(
     failed
 }
 
-/// None is configured. A kernel calls its helper all the same, which finds nothing to run and succeeds.
+/// Reports a successful call of a handler that is not configured. Kernel DRBD also calls its helper in that case, which
+/// finds nothing to run and succeeds.
 pub(super) fn miss(spec: &ResourceSpec, handler: Handler, (volume, peer): (Option<usize>, Option<usize>)) {
     let call = called(spec, handler, volume, peer);
     tell(&spec.handler_calls, &call, None);
     tell(&spec.handler_calls, &call, Some(0));
 }
 
-/// Runs it to its end. `None` if it cannot be run.
+/// Runs a handler to completion and logs its output. Returns `None` if it cannot be run.
 fn perform(resource: &str, handler: Handler, command: &Command) -> Option<Exit> {
     let name = handler.name();
     let report = match run(command) {
@@ -95,12 +98,12 @@ fn perform(resource: &str, handler: Handler, command: &Command) -> Option<Exit> 
     Some(report.exit)
 }
 
-/// For the machine; `None` if it did not end by itself.
+/// Returns the exit code for the replica, or `None` if the handler was killed.
 fn exit_code(exit: Exit) -> Option<u8> {
     if let Exit::Code(code) = exit { u8::try_from(code).ok() } else { None }
 }
 
-/// For those who watch events, in the numbers of `wait`.
+/// Encodes a handler's exit as a `wait` status, for `events` clients.
 fn wait_status(exit: Option<Exit>) -> u32 {
     match exit {
         Some(Exit::Code(code)) => code.cast_unsigned() << 8,
@@ -110,12 +113,12 @@ fn wait_status(exit: Option<Exit>) -> u32 {
     }
 }
 
-/// Tells those who watch events, if there are any.
+/// Notifies any `events` clients of a handler's start or exit.
 fn tell(calls: &Sender<HandlerCall>, call: &HandlerCall, status: Option<u32>) {
     let _ = calls.send(HandlerCall { status, ..call.clone() });
 }
 
-/// What is told of a handler that begins.
+/// Builds the event for a handler's start.
 fn called(spec: &ResourceSpec, handler: Handler, volume: Option<usize>, peer: Option<usize>) -> HandlerCall {
     let settings = &spec.settings;
     let volume = volume.and_then(|index| settings.volumes.get(index));
@@ -129,7 +132,7 @@ fn called(spec: &ResourceSpec, handler: Handler, volume: Option<usize>, peer: Op
     }
 }
 
-/// What a handler is told. About one volume, or, in lists, about all of them.
+/// Builds a handler's environment variables. They describe `volume`, or list all volumes if it is `None`.
 fn environment(
     spec: &ResourceSpec,
     status: &ResourceStatus,
@@ -165,7 +168,7 @@ fn environment(
     for peer in &settings.peers {
         put(&format!("DRBD_NODE_ID_{}", peer.node_id), peer.name.clone());
     }
-    // With one peer there is no doubt whom an event of a disk concerns.
+    // With a single peer, a disk event can only concern that peer.
     let peer = peer.or((settings.peers.len() == 1).then_some(0));
     if let Some(status) = peer.and_then(|peer| status.peers.get(peer)) {
         put("DRBD_CSTATE", status.connection_name().into());
@@ -182,8 +185,9 @@ fn environment(
     found
 }
 
-/// The nodes that may become Primary while others are fenced, a bit for each node id. As in DRBD this node is always one of
-/// them, also with a disk that is only Consistent: scripts refuse to fence for a node that is not.
+/// Returns the bit mask, by node id, of the nodes that may become Primary while the others are fenced. As in DRBD, this
+/// node is always included, even if its disk is only Consistent, because fencing scripts refuse to act for a node that
+/// is not.
 fn up_to_date_nodes(status: &ResourceStatus) -> u32 {
     let is_good = |peer: &&PeerStatus| peer.volumes.iter().all(|volume| volume.peer_disk == DiskState::UpToDate);
     status.peers.iter().filter(is_good).fold(1 << status.node_id, |nodes, peer| nodes | 1 << peer.node_id)

@@ -1,6 +1,7 @@
-//! A thread for TLS handshakes, begun with the first. Signatures take as long as hundreds of requests, and anybody may ask for one.
+//! A thread for TLS handshakes, started on first use. A signature takes as long as hundreds of requests, and any
+//! unauthenticated client can trigger one.
 //!
-//! Invariant: a connection has one job here at a time, and lives until that is back.
+//! Invariant: a connection has at most one job here, and stays alive until that job returns.
 
 use std::io;
 use std::sync::mpsc;
@@ -12,19 +13,19 @@ use super::tunnel::Tunnel;
 use crate::io::ring::{Operation, Ring};
 use crate::io::wake::Mailbox;
 
-/// A tunnel that has been given what was received.
+/// The result of a handshake job: the TLS session after it has processed the received bytes.
 #[derive(Debug)]
 pub(super) struct Shaken {
-    /// Of that receive.
+    /// The tag of the receive that delivered the bytes.
     pub(super) tag: Tag,
     pub(super) tunnel: Box<Tunnel>,
-    /// What has followed the handshake.
+    /// The decrypted data that followed the handshake, or the TLS error.
     pub(super) plain: io::Result<Bytes>,
 }
 
 type Job = (Tag, Box<Tunnel>, Vec<u8>);
 
-/// The thread ends when this is dropped.
+/// The handle of the handshake thread. The thread exits when this is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Handshakes {
     thread: Option<(mpsc::Sender<Job>, Mailbox<Shaken>)>,
@@ -32,13 +33,13 @@ pub(super) struct Handshakes {
 }
 
 impl Handshakes {
-    /// Where jobs go.
+    /// Returns the job queue, and starts the thread if necessary.
     pub(super) fn queue(&mut self) -> io::Result<&mpsc::Sender<Job>> {
         let thread = self.thread.take().map_or_else(start, Ok)?;
         Ok(&self.thread.insert(thread).0)
     }
 
-    /// Waits for answers, if the ring has room; else the next pass will.
+    /// Submits a poll for finished jobs. If the ring is full, the next pass tries again.
     pub(super) fn poll(&mut self, ring: &mut Ring) {
         if let Some((_, answers)) = self.thread.as_ref().filter(|_| !self.is_polling) {
             let descriptor = answers.waker().descriptor().clone();
@@ -47,7 +48,7 @@ impl Handshakes {
         }
     }
 
-    /// The poll has ended.
+    /// Returns the finished jobs. Call this when the poll has completed.
     pub(super) fn take(&mut self) -> Vec<Shaken> {
         self.is_polling = false;
         let mut shaken = Vec::new();
@@ -58,7 +59,7 @@ impl Handshakes {
 
 fn start() -> io::Result<(mpsc::Sender<Job>, Mailbox<Shaken>)> {
     let (jobs, queue) = mpsc::channel::<Job>();
-    // Connections are limited, and so their answers are.
+    // The number of connections is limited, which bounds the number of results.
     let answers = Mailbox::new(usize::MAX)?;
     let theirs = answers.clone();
     std::thread::Builder::new().name("handshakes".into()).spawn(move || {

@@ -1,14 +1,16 @@
-//! The image of a checkpoint, kept while it is read: what a write is about to replace is first copied to a file without a name.
+//! A checkpoint's point-in-time image, kept by copy-before-write: data that a write would replace is first copied to an
+//! unnamed scratch file.
 //!
 //! ```text
 //!   a write ── needed and not saved? ──► held ──► thread: disk ─► scratch file ──► to the disk
-//!   a read  ────────────────────────────────────► thread: the disk, and over it what is saved
+//!   a read  ────────────────────────────────────► thread: the disk, overlaid with the saved data
 //! ```
 //!
-//! Invariants: the thread touches nothing before the writes from before the checkpoint have ended; it does one thing at a time, so that
-//! no granule changes while it is read unsaved; whatever fails or takes long ends the image, never a write.
+//! Invariants: the thread does no I/O until the writes from before the checkpoint have completed. It runs one job at a
+//! time, so an unsaved granule cannot change while it is being read. A failure or a long delay ends the image, and
+//! never fails a write.
 //!
-//! Not here: what has changed since a checkpoint (`replica::checkpoints`).
+//! `replica::checkpoints` tracks the changes since a checkpoint.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,24 +33,24 @@ use crate::nbd::{NbdErrno, Reply};
 use crate::replica::action::DiskOperation;
 use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
 
-/// What is read at once to be saved.
+/// The amount that is read from the disk at a time when saving data.
 const PIECE_BYTES: u64 = 16 * GRANULE_BYTES;
 
-/// What an image is made of.
+/// The inputs for creating a checkpoint image.
 pub(super) struct Source {
     pub(super) disk: BlockFile,
     pub(super) bytes: u64,
-    /// What had changed since each earlier checkpoint.
+    /// The blocks that had changed since each earlier checkpoint.
     pub(super) changes: BTreeMap<CheckpointId, Changes>,
-    /// What can be read of it.
+    /// The blocks that the image must preserve, which are the only readable ones.
     pub(super) needed: Changes,
     pub(super) place: UndoSpec,
     pub(super) pool: BufferPool,
 }
 
-/// From the thread.
+/// A result from the image's thread.
 pub(super) enum Done {
-    /// The oldest write that is held may go.
+    /// The old data of the oldest held write is saved, so that write can proceed.
     Saved,
     Answered(RequestId, Reply),
     Failed(io::Error),
@@ -60,13 +62,13 @@ enum Job {
     Answer(RequestId, CommandKind),
 }
 
-/// Of one volume, as the loop sees it.
+/// The event loop's state for the checkpoint image of one volume.
 pub(super) struct Image {
     pub(super) bytes: u64,
     pub(super) earlier: Vec<CheckpointId>,
     needed: Changes,
     saved: Changes,
-    /// What was with the disk when the checkpoint was made, and has not ended.
+    /// The disk operations that were in flight when the checkpoint was made and have not completed.
     unfinished: BTreeSet<Ticket>,
     pub(super) held: VecDeque<(Instant, Ticket, DiskOperation)>,
     pub(super) asked: BTreeSet<RequestId>,
@@ -74,7 +76,7 @@ pub(super) struct Image {
 }
 
 impl Image {
-    /// Its thread ends when it is dropped.
+    /// Creates an image and starts its thread, which exits when the image is dropped.
     pub(super) fn begin(
         source: Source,
         unfinished: BTreeSet<Ticket>,
@@ -102,14 +104,15 @@ impl Image {
         Ok(image)
     }
 
-    /// An operation of any disk has ended well.
+    /// Records the successful completion of an operation on any disk.
     pub(super) fn on_ended(&mut self, ticket: Ticket) {
         if self.unfinished.remove(&ticket) && self.unfinished.is_empty() {
             self.send(Job::Begin);
         }
     }
 
-    /// The operation, if it may go to the disk now.
+    /// Returns the operation if it can go to the disk now. Otherwise holds it until the data that it overwrites is
+    /// saved.
     pub(super) fn admit(&mut self, now: Instant, ticket: Ticket, operation: DiskOperation) -> Option<DiskOperation> {
         let Some(bytes) = operation.changed_data().map(|bytes| whole_granules(bytes, self.bytes)) else {
             return Some(operation);
@@ -134,7 +137,7 @@ impl Image {
     }
 
     fn send(&self, job: Job) {
-        // A thread that has ended has said why.
+        // If the thread has exited, it has already reported why.
         let _ = self.jobs.send(job);
     }
 }
@@ -144,18 +147,18 @@ fn in_directory(place: &UndoSpec, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", place.state_directory.display()))
 }
 
-/// The granules that a range touches, as far as they lie before `end`.
+/// Expands a byte range to granule boundaries, clamped to `end`.
 fn whole_granules(bytes: Range<u64>, end: u64) -> Range<u64> {
     (bytes.start - bytes.start % GRANULE_BYTES).min(end)..bytes.end.next_multiple_of(GRANULE_BYTES).min(end)
 }
 
-/// The thread.
+/// The state of the thread that saves and reads an image's data.
 struct Keeper {
     source: Source,
     scratch: File,
     scratch_bytes: u64,
-    /// By the first byte of a granule: where it is, unless it is zeroes, and its CRC. Nothing is synced, so nobody else would tell of
-    /// a write that was lost.
+    /// The saved granules by volume offset: scratch file offset and CRC, or `None` for zeroes. The file is never
+    /// synced, so only the CRC can detect a lost write.
     saved: BTreeMap<u64, Option<(u64, u32)>>,
 }
 
@@ -172,7 +175,7 @@ impl Keeper {
         Ok(Self { source, scratch, scratch_bytes: 0, saved: BTreeMap::new() })
     }
 
-    /// All writes that wait, then one reader: neither starves the other.
+    /// The thread's main loop. It alternates between all waiting writes and one read, so neither starves.
     fn run(mut self, queue: &mpsc::Receiver<Job>, tell: &impl Fn(Done)) -> io::Result<()> {
         let (mut has_begun, mut saves, mut questions) = (false, VecDeque::new(), VecDeque::new());
         let mut saves_first = 0;
@@ -230,7 +233,7 @@ impl Keeper {
         match command {
             CommandKind::Read { offset, bytes } => self.read(offset..offset + u64::from(bytes)),
             CommandKind::BlockStatus(query) => Ok(self.status(&query)),
-            // The export is read-only, so these ask for nothing.
+            // The export is read-only, so the remaining commands are no-ops.
             _ => Ok(Reply::Done),
         }
     }
@@ -255,7 +258,7 @@ impl Keeper {
             }
         }
         let part = &buffer[(bytes.start - whole.start) as usize..(bytes.end - whole.start) as usize];
-        // A reply is counted by its length, not by what it keeps alive.
+        // Copy a partial range, because a reply's memory is accounted by its length and not by the buffer behind it.
         Ok(Reply::Data(vec![if bytes == whole { buffer } else { self.source.pool.copy_of(part) }.freeze()]))
     }
 
@@ -271,7 +274,7 @@ impl Keeper {
         query.contexts.iter().map(status).collect::<Option<_>>().map_or_else(unknown, Reply::Status)
     }
 
-    /// Those of the disk, where that is still the image.
+    /// Returns the disk's holes in the queried range, limited to granules where the disk still holds the image's data.
     fn holes(&self, query: &Query) -> Vec<Range<u64>> {
         let found =
             holes::find(self.source.disk.descriptor(), query.range.clone(), query.extents_max).unwrap_or_default();

@@ -1,22 +1,23 @@
-//! Receives one stream so that each payload is one piece, and long ones, from the second on, land at aligned addresses without a copy.
+//! Receives one stream so that each payload is contiguous. Long payloads, from the second one on, land at aligned
+//! addresses without a copy.
 //!
-//! A stream is frames: a head of a few bytes, and behind some heads a payload. Short frames are taken as they come, as many as are there:
-//! to copy a short payload for a disk that wants it aligned costs less than a system call for it would. The first of a receive
-//! needs not even that, since the receive begins a head's length before an aligned place.
+//! A stream consists of frames: a short header, sometimes followed by a payload. Short frames are received in bulk,
+//! because copying a short payload to align it for the disk is cheaper than a system call. The first payload of a
+//! receive needs no copy, because the receive starts one header length before an aligned address.
 //!
-//! Behind a long payload more of them are expected. Then a receive asks for the rest of one payload, into an aligned place, and for the
-//! next frame's head, into another chunk (the stream does several such receives in a pass).
+//! After a long payload, more are expected. Each receive then scatters the rest of one payload to an aligned address
+//! and the next frame's header to another chunk. The stream does several such receives per pass.
 //!
 //! ```text
 //!   short, main:   ..| head | payload | head | head | payload | head | pay...
 //!   long, heads:   | head | head | head |
-//!         main:    | payload      | payload | ... | pay...       (the next receive goes on behind)
+//!         main:    | payload      | payload | ... | pay...       (the next receive continues here)
 //! ```
 //!
-//! A payload of which only a part has come is held, if need be as a copy, where the rest has room behind it.
+//! A partly received payload is held, and copied if necessary, at a place with room for the rest.
 //!
-//! Invariants: bytes come out in the order of the stream, none twice, none lost; a held payload is at the end of `main`
-//! when a receive begins, so that the receive goes on behind it.
+//! Invariants: bytes come out in stream order, without loss or duplication. A held payload is at the end of `main` when
+//! a receive starts, so the receive appends to it.
 
 #[cfg(test)]
 mod tests;
@@ -30,30 +31,31 @@ use crate::io::buffer::{ALIGNMENT, BufferPool, CHUNK_BYTES, Chunk};
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Operation, Span};
 
-/// Room for heads: some hundred of them.
+/// The size of the chunk for frame headers, enough for a few hundred.
 const HEADS_BYTES: usize = 16 << 10;
-/// The least room worth a receive.
+/// The minimum free space for which a chunk is used for another receive.
 const ROOM_BYTES_MIN: usize = 4 << 10;
-/// A payload from which on a copy costs more than a receive of its own.
+/// The payload size from which a copy costs more than a separate receive.
 const LONG_BYTES: usize = 32 << 10;
-/// How many frames behind a long payload are received one by one: as many system calls as it is worth not to copy a chunk.
+/// The number of frames received one at a time after a long payload. That many system calls cost about as much as
+/// copying a chunk.
 const SINGLE_FRAMES: usize = 8;
-/// What nearly every disk asks of the address of a payload.
+/// The buffer address alignment that nearly every disk requires.
 const DISK_ALIGNMENT: usize = 512;
-/// Which chunk of a scattered receive is which.
+/// The indexes of the two chunks in a scatter receive.
 const MAIN: usize = 0;
 const HEADS: usize = 1;
 
-/// What the next bytes of the stream are.
+/// What the next bytes of the stream are expected to be.
 #[derive(Clone, Copy, Debug)]
 enum Expect {
-    /// Nobody knows.
+    /// Any bytes, because the framing is unknown.
     Anything,
-    /// The head of a frame, of which `wanted` bytes must be seen.
+    /// A frame header, of which `wanted` bytes are needed to classify the frame.
     Head { wanted: usize },
-    /// So many bytes that matter to the machine only.
+    /// `left` bytes that need no alignment and are passed through.
     Plain { left: usize },
-    /// A payload. What is here of it is held in `main`, from `start`.
+    /// A payload. `held` locates the part already received in `main`.
     Payload { payload: Payload, held: Option<Held> },
 }
 
@@ -63,7 +65,7 @@ struct Held {
     len: usize,
 }
 
-/// Bytes received in one run, and where in `main` they lie (if there).
+/// A contiguous run of received bytes, with its offset in `main` if it lies there.
 struct Piece {
     bytes: Bytes,
     in_main: Option<usize>,
@@ -72,24 +74,25 @@ struct Piece {
 #[derive(Debug)]
 pub(super) struct Inbox {
     pool: BufferPool,
-    /// Of `main`, where no payload needs more.
+    /// The size of `main`, unless a payload needs more.
     chunk_bytes: usize,
     framing: Framing,
     expect: Expect,
-    /// What has been seen of the frame's head.
+    /// The bytes of the current frame's header received so far.
     head: Vec<u8>,
-    /// Bytes of a head that has a payload behind it. `None`: not known before there was one; bytes are taken as they come.
+    /// The length of a header that precedes a payload. `None` until the first one is seen; until then, receives are not
+    /// aligned.
     head_bytes: Option<usize>,
-    /// Of the last payload.
+    /// The digest length of the last payload.
     lead: usize,
-    /// So many more frames are received one by one.
+    /// The number of frames still to be received one at a time.
     single_frames: usize,
-    /// `None` while the kernel has it.
+    /// The chunk for payloads and short frames. `None` while a receive owns it.
     main: Option<Chunk>,
     heads: Option<Chunk>,
-    /// Bytes in the chunks when the receive began.
+    /// The fill level of each chunk when the current receive started.
     before: [usize; 2],
-    /// The last receive brought all that it was laid out for.
+    /// Whether the last receive filled all of its buffers.
     was_filled: bool,
 }
 
@@ -113,19 +116,20 @@ impl Inbox {
         inbox
     }
 
-    /// One that takes little memory until it is [needed](Self::fit): most of a thousand streams are quiet.
+    /// Creates an inbox with a small buffer that [grows on demand](Self::fit), because most of a thousand streams are
+    /// idle.
     pub(super) fn small(pool: &BufferPool, framing: Framing) -> Self {
         Self { chunk_bytes: HEADS_BYTES, ..Self::new(pool, framing) }
     }
 
-    /// So many bytes have come at once.
+    /// Grows the buffer size if a receive of `bytes` bytes used at least half of it.
     pub(super) fn fit(&mut self, bytes: usize) {
         if bytes >= self.chunk_bytes / 2 {
             self.chunk_bytes = CHUNK_BYTES.min(self.chunk_bytes * 4);
         }
     }
 
-    /// The next byte received begins a frame.
+    /// Starts parsing the stream with `framing`. The next byte received must start a frame.
     pub(super) fn track(&mut self, framing: Framing) {
         self.framing = framing;
         self.head_bytes = self.head_bytes.or(framing.payload_head_bytes());
@@ -146,12 +150,12 @@ impl Inbox {
         self.framing
     }
 
-    /// Whether the last receive brought all that it had been laid out for, so that there may be more.
+    /// Whether the last receive filled all of its buffers, so more data may be waiting.
     pub(super) fn was_filled(&self) -> bool {
         self.was_filled
     }
 
-    /// The next receive, with the chunks in it.
+    /// Builds the next receive operation, which takes ownership of the chunks.
     pub(super) fn receive(&mut self, socket: Descriptor) -> Operation {
         let mut main = self.take_main();
         let layout = self.layout(&mut main);
@@ -164,7 +168,7 @@ impl Inbox {
         Operation::RecvMsg { socket, chunks: vec![main, heads], layout }
     }
 
-    /// The receive came back; the bytes it brought, in order, in as few pieces as they can be.
+    /// Handles a completed receive. Appends its bytes to `out` in order, in as few pieces as possible.
     pub(super) fn on_received(&mut self, operation: Operation, out: &mut Vec<Bytes>) {
         match operation {
             Operation::Recv { mut chunk, .. } => {
@@ -182,7 +186,7 @@ impl Inbox {
         }
     }
 
-    /// Cuts what a scattered receive has brought back into the order of the stream.
+    /// Puts the spans of a completed scatter receive back into stream order.
     fn gathered(&mut self, mut chunks: Vec<Chunk>, layout: &[Span]) -> Vec<Piece> {
         let mut cursors = self.before;
         let mut pieces = Vec::with_capacity(layout.len());
@@ -200,10 +204,11 @@ impl Inbox {
         pieces
     }
 
-    /// Takes one run of bytes. Only its end can make `main` another chunk, and no run in `main` comes behind it.
+    /// Parses one run of received bytes, and appends the complete parts to `out`. Only the end of a run can replace
+    /// `main` with another chunk, and no run in `main` follows it.
     fn absorb(&mut self, piece: Piece, out: &mut Vec<Bytes>) {
         let Piece { bytes, in_main } = piece;
-        // What goes out as it is: from `run` to `at`.
+        // The bytes from `run` to `at` are passed through without a copy.
         let (mut run, mut at) = (0, 0);
         while at < bytes.len() {
             let left = bytes.len() - at;
@@ -232,7 +237,7 @@ impl Inbox {
         emit(&bytes, run..at, out);
     }
 
-    /// Looks at the head of a frame; how many bytes of it were here.
+    /// Accumulates and classifies a frame header. Returns the number of bytes consumed.
     fn on_head(&mut self, bytes: &[u8], wanted: usize) -> usize {
         let part = wanted.saturating_sub(self.head.len()).min(bytes.len());
         self.head.extend_from_slice(&bytes[..part]);
@@ -272,7 +277,8 @@ impl Inbox {
         }
     }
 
-    /// Keeps a part of a payload in `main` so that the payload becomes one aligned piece, and lets it go when complete.
+    /// Keeps part of a payload in `main`, so that the payload becomes one aligned piece. Appends it to `out` once it is
+    /// complete.
     fn hold(&mut self, payload: Payload, held: Option<Held>, part: &[u8], place: Option<usize>, out: &mut Vec<Bytes>) {
         let mut main = self.main.take().unwrap_or_else(|| self.pool.chunk_of(self.chunk_bytes));
         let held = match (held, place) {
@@ -299,7 +305,7 @@ impl Inbox {
         self.main = Some(main);
     }
 
-    /// Makes the end of `main` a good place for a payload.
+    /// Aligns the end of `main` for a payload, and replaces the chunk if the payload does not fit.
     fn reserve(&self, main: &mut Chunk, payload: Payload) {
         let start = aligned_start(main.filled(), payload.lead);
         if start + payload.bytes > main.capacity() {
@@ -309,7 +315,7 @@ impl Inbox {
         main.skip(aligned_start(main.filled(), payload.lead) - main.filled());
     }
 
-    /// From its beginning if nothing of it is in use: that memory is in the processor's cache.
+    /// Takes the main chunk for a receive. Rewinds it if none of it is in use, because that memory is in the CPU cache.
     fn take_main(&mut self) -> Chunk {
         let is_held = matches!(self.expect, Expect::Payload { held: Some(_), .. });
         if let Some(mut main) = self.main.take()
@@ -329,7 +335,7 @@ impl Inbox {
         self.pool.chunk_of(HEADS_BYTES)
     }
 
-    /// Where the next bytes should go; empty: into `main`, as they come.
+    /// Returns the scatter layout for the next receive. An empty layout means a plain receive into `main`.
     fn layout(&self, main: &mut Chunk) -> Vec<Span> {
         let Some(head_bytes) = self.head_bytes else { return Vec::new() };
         if self.single_frames == 0 {
@@ -376,12 +382,12 @@ fn emit(bytes: &Bytes, run: Range<usize>, out: &mut Vec<Bytes>) {
     }
 }
 
-/// The first place from `filled` on where a payload is aligned behind its lead.
+/// Returns the first offset from `filled` on at which the data after a `lead`-byte digest is aligned.
 fn aligned_start(filled: usize, lead: usize) -> usize {
     (filled + lead).next_multiple_of(ALIGNMENT) - lead
 }
 
-/// Whether a payload whose first part was received here can be completed here.
+/// Whether a payload whose first `len` bytes were received at `start` can be completed in place.
 fn is_good_start(main: &Chunk, start: usize, len: usize, payload: Payload) -> bool {
     (start + payload.lead).is_multiple_of(DISK_ALIGNMENT)
         && start + len == main.filled()

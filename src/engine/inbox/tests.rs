@@ -1,11 +1,11 @@
-//! Streams cut in many ways.
+//! Tests of the inbox with streams that are split into receives in many ways.
 
 use super::*;
 use crate::io::buffer::is_aligned;
 use crate::io::unix;
 use proptest::prelude::*;
 
-/// A frame of a client: a write with so many bytes, or (0) something without a payload.
+/// Builds an NBD request: a write of `bytes` bytes, or a request without a payload if that is 0.
 fn nbd_frame(bytes: u32, seed: u8) -> Vec<u8> {
     let mut frame = vec![0x25, 0x60, 0x95, 0x13, 0, 0, 0, u8::from(bytes > 0)];
     frame.extend([seed; 16]);
@@ -14,7 +14,7 @@ fn nbd_frame(bytes: u32, seed: u8) -> Vec<u8> {
     frame
 }
 
-/// A packet of a peer: blocks behind a digest of `lead` bytes, or (0) a barrier.
+/// Builds a DRBD packet: data after a digest of `lead` bytes, or a barrier if `bytes` is 0.
 fn link_frame(bytes: u32, lead: u32, seed: u8) -> Vec<u8> {
     let length = if bytes > 0 { 24 + lead + bytes } else { 8 };
     let mut frame = vec![0x86, 0x20, 0xec, 0x20, 0, 0, 0, if bytes > 0 { 0 } else { 3 }];
@@ -24,7 +24,7 @@ fn link_frame(bytes: u32, lead: u32, seed: u8) -> Vec<u8> {
     frame
 }
 
-/// What came out of an inbox, and where the kernel had put it.
+/// An inbox's output, and the buffers into which the simulated kernel wrote the stream.
 #[derive(Default)]
 struct Received {
     out: Vec<Bytes>,
@@ -32,14 +32,14 @@ struct Received {
 }
 
 impl Received {
-    /// Whether these bytes of the stream came out where they had been put.
+    /// Whether this range of the stream was output without a copy.
     fn is_in_place(&self, range: Range<usize>) -> bool {
         let place = |pieces: &[Bytes], at| address(pieces, at);
         [range.start, range.end - 1].into_iter().all(|at| place(&self.out, at) == place(&self.put, at))
     }
 }
 
-/// Where a byte of a stream lies.
+/// Returns the memory address of the stream's byte at offset `at`.
 fn address(pieces: &[Bytes], at: usize) -> Option<usize> {
     let mut before = 0;
     pieces.iter().find_map(|piece| {
@@ -49,7 +49,7 @@ fn address(pieces: &[Bytes], at: usize) -> Option<usize> {
     })
 }
 
-/// Receives a stream in portions of these sizes, as a kernel would.
+/// Feeds a stream to the inbox as a kernel would, in receives whose sizes `portions` supplies.
 fn receive_and_watch(inbox: &mut Inbox, stream: &[u8], portions: &mut dyn FnMut() -> usize) -> Received {
     let (socket, _) = unix::pair().unwrap();
     let socket = Descriptor::from(socket);
@@ -69,7 +69,7 @@ fn receive(inbox: &mut Inbox, stream: &[u8], portions: &mut dyn FnMut() -> usize
     receive_and_watch(inbox, stream, portions).out
 }
 
-/// Puts bytes where the operation wants them; how many found no room.
+/// Copies bytes into a receive operation's buffers. Returns the number that did not fit.
 fn fill(operation: &mut Operation, mut bytes: &[u8], places: &mut Vec<Bytes>) -> usize {
     let mut put = |chunk: &mut Chunk, len: usize| {
         let (now, later) = bytes.split_at(len.min(chunk.remaining()).min(bytes.len()));
@@ -88,7 +88,7 @@ fn fill(operation: &mut Operation, mut bytes: &[u8], places: &mut Vec<Bytes>) ->
     bytes.len()
 }
 
-/// How many payloads of a stream of these frames are copied, here or for a disk, behind the receive that brings the first frame.
+/// Counts the payloads after the first frame that the inbox copies, or that a disk would need copied for alignment.
 fn copied(framing: Framing, frames: &[Vec<u8>]) -> usize {
     let mut inbox = Inbox::new(&BufferPool::new(), framing);
     let mut first = Some(frames[0].len());
@@ -170,7 +170,7 @@ fn a_frame_without_a_payload_does_not_make_the_next_payload_unexpected() {
     let mut inbox = Inbox::new(&BufferPool::new(), Framing::Nbd);
     let mut aligned = 0;
     for seed in 0..20 {
-        // One request at a time, a write and a flush by turns, as a file system that syncs sends them.
+        // Send one request at a time, alternating writes and flushes, like a file system that syncs.
         for frame in [nbd_frame(4096, seed), nbd_frame(0, seed)] {
             let out = receive(&mut inbox, &frame, &mut || frame.len());
             assert_eq!(out.concat(), frame);
