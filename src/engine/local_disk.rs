@@ -1,24 +1,24 @@
-//! Performs the machine's disk operations on the ring.
+//! Performs the replica's disk operations on the ring.
 //!
 //! ```text
 //!   [sync, if preflush or Flush] ──ok──► [read, write or zero] ──ok──► [sync, if fua] ──► Event::Disk
-//!   (of metadata on a device of its own: first the data's sync, then its own)
+//!   (with an external metadata device, a preflush syncs the data device first)
 //! ```
 //!
-//! What a pass has asked for begins together, in `pump`.
-//! At most [`JOBS_MAX`] jobs are with the ring, each with one step at a time; what is asked for beyond that waits here, first
-//! come, first served. A full ring is no error of a disk.
+//! All operations submitted during a pass start together, in `pump`. At most [`JOBS_MAX`] jobs are in the ring, each
+//! with one step at a time. Further operations wait here in FIFO order. A full ring is not a disk error.
 //!
-//! A kernel tells of writes that it has lost only once, to whichever sync looks first; one beside it succeeds. So a device has
-//! one sync at a time, and those who come meanwhile share the next. A write that finds none has its own linked behind it.
-//! A device that has ended no write since its last sync began needs no other.
+//! The kernel reports lost writes only once, to the first sync that checks; a concurrent sync succeeds. So each device
+//! runs one sync at a time, and requests that arrive meanwhile share the next one. An FUA write that finds no sync
+//! running has its own linked to it. A device needs no sync if no write has completed since its last sync started.
 //!
-//! Invariants: a write begins only after its preflush has succeeded on both devices, because a record of the activity log
-//! says that what it forgets is stable; a failed step ends the job with that error; a failed sync ends with it all but the
-//! reads that were asked of the volume before the machine has heard of it; every job ends in exactly one event;
-//! payloads are given to the kernel by reference when they are aligned, else copied into aligned memory first.
+//! Invariants: a write starts only after its preflush has succeeded on both devices, because an activity log record
+//! implies that the extents it evicts are durable. A failed step fails its job with that error. A failed sync also
+//! fails every operation, except reads, that was submitted for the volume before the replica learned of the failure.
+//! Every job produces exactly one event. Aligned payloads go to the kernel by reference, and others are first copied to
+//! aligned memory.
 //!
-//! Not here: order between jobs (the machine's), opening and locking (`backing`).
+//! The replica orders the jobs, and `backing` opens and locks the disks.
 
 mod partial_blocks;
 #[cfg(test)]
@@ -44,53 +44,55 @@ use crate::model::ids::Ticket;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::event::{DiskError, Event};
 
-/// Jobs with the ring at once: more than a disk gains from, and half of what a ring holds, so that sockets, listeners and the
-/// mailbox always find room in it. Clients may ask for several times as much.
+/// The maximum number of jobs in the ring. It is more than a disk benefits from, and half the ring's capacity, so
+/// sockets, listeners and the mailbox always have room. Clients may submit several times as many.
 const JOBS_MAX: usize = OPERATIONS_MAX / 2;
 
-/// Bytes written through the page cache after which they are sent on to the disk. Without it the kernel gathers as much as
-/// memory allows, and the next flush takes seconds; more often, and neighbours are written one by one.
+/// The amount of buffered writes after which writeback is started. Without it, the kernel accumulates as much as memory
+/// allows, and the next flush takes seconds. A smaller value would prevent merging of adjacent writes.
 const DIRTY_BYTES_MAX: u64 = 32 << 20;
 
-/// When a write to the page cache has kept the loop so long, or zeroes will hold the file's lock, the ring's workers do them for a while.
+/// The longest that a buffered write may block the loop. After a slower one, or when zeroing will hold the file's lock,
+/// the ring's workers do the writes for `INLINE_PAUSE`.
 const INLINE_PATIENCE: Duration = Duration::from_millis(20);
 const INLINE_PAUSE: Duration = Duration::from_secs(1);
 
-/// After so many bytes the clock is looked at for that.
+/// The size of a batch of inline copies. Each batch is timed against `INLINE_PATIENCE`.
 const INLINE_BATCH_BYTES: u64 = 256 << 10;
 
-/// The kernel reads no more ahead for one hint than a device's window, which is this by default.
+/// The size of one read-ahead hint. The kernel reads at most the device's read-ahead window per hint, and this is the
+/// default window.
 const AHEAD_PIECE_BYTES: u32 = 128 << 10;
 
-/// With so much in the ring, nothing more is read ahead: 128 MiB.
+/// The number of operations in the ring at which no more read-ahead hints are added. That many hints cover 128 MiB.
 const AHEAD_OPERATIONS_MAX: usize = 1024;
 
 const NO_DISK: &str = "there is no disk";
 
-/// The disks of a resource's volumes, and what they are doing.
+/// The backing disks of a resource's volumes, and their operations in progress.
 #[derive(Debug)]
 pub(super) struct LocalDisks {
     pool: BufferPool,
     disks: Vec<Option<Opened>>,
-    /// Bytes written through the page cache since they were last sent on, by volume.
+    /// The bytes written to the page cache since the last writeback, by volume.
     dirty_bytes: Vec<u64>,
     jobs: Slab<Job>,
-    /// By volume, then [`Device`].
+    /// The sync state, indexed by volume and then by [`Device`].
     syncs: Vec<[Syncs; 2]>,
-    /// By volume: a sync has failed, and the machine has not come to that event yet.
+    /// For each volume, a failed sync whose event the replica has not processed yet.
     unheard: Vec<Option<(Ticket, Reason)>>,
-    /// What has not begun.
+    /// The operations that have not started.
     waiting: VecDeque<Waiting>,
-    /// Steps of jobs that the ring had no room for.
+    /// The job steps that did not fit into the ring.
     stalled: VecDeque<(usize, Operation)>,
-    /// Errors that nobody has looked at, each with its volume.
+    /// The errors not yet collected by `take_errors`, each with its volume.
     errors: Vec<(usize, String)>,
-    /// Registered descriptors of disks that were released, until the ring lets them go.
+    /// The descriptors of released disks that are still registered with the ring.
     retired: Vec<Descriptor>,
-    /// Until then the loop does not write to the page cache of a disk by itself.
+    /// The time until which the loop does not write inline to a disk's page cache.
     inline_from: Option<Instant>,
     copier: Copier,
-    /// Empty, and kept to be used again.
+    /// An empty vector, kept to reuse its allocation.
     transfers: Vec<Transfer>,
     block_locks: BlockLocks,
     /// Jobs that have been handed the lock of a block, and go on in the next `pump`.
@@ -99,13 +101,13 @@ pub(super) struct LocalDisks {
     size_checked: Vec<bool>,
 }
 
-/// Why something has failed, in words.
+/// The message that describes a disk error.
 type Reason = Box<str>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Device {
     Data,
-    /// Only where the metadata has one of its own.
+    /// The external metadata device, if the volume has one.
     Metadata,
 }
 
@@ -119,28 +121,28 @@ impl Device {
     }
 }
 
-/// Jobs that wait for a sync of one device.
+/// The jobs that wait for a sync of one device.
 #[derive(Debug, Default)]
 struct Syncs {
-    /// For the one in flight, which is the step of the first of them.
+    /// The jobs that wait for the sync in flight, which is submitted as the first job's step.
     running: Vec<usize>,
-    /// For one that begins after that.
+    /// The jobs that wait for the following sync.
     next: Vec<usize>,
-    /// No write of the volume has ended, and nothing has failed, since the last one began.
+    /// Whether no write has completed on the volume, and nothing has failed, since the last sync started.
     is_clean: bool,
 }
 
-/// An operation that has not begun.
+/// A disk operation that has not started.
 #[derive(Debug)]
 struct Waiting {
     volume: usize,
     ticket: Ticket,
     operation: DiskOperation,
-    /// A sync has failed that its asker did not know of.
+    /// The error of a failed sync that the replica did not know about when it submitted this operation.
     doubt: Option<Reason>,
 }
 
-/// One operation of the machine that has begun.
+/// A disk operation of the replica that has started.
 #[derive(Debug)]
 struct Job {
     volume: usize,
@@ -150,12 +152,12 @@ struct Job {
     bytes: u64,
     is_read: bool,
     area: Area,
-    /// As of [`Waiting`].
+    /// The error of a failed sync that also fails this job, as in [`Waiting`].
     doubt: Option<Reason>,
     steps: Steps,
 }
 
-/// What a job has not begun yet, in this order.
+/// The steps of a job that have not started, in execution order.
 #[derive(Debug, Default)]
 struct Steps {
     syncs_before: [Option<Device>; 2],
@@ -197,7 +199,8 @@ impl LocalDisks {
         self.disks.get(volume).is_some_and(Option::is_some)
     }
 
-    /// How large a volume's devices are now, if they can be asked.
+    /// Returns an event with the current sizes of a volume's devices, or `None` if it has no disk. On an error it
+    /// reports the sizes at opening.
     pub(super) fn measure(&self, volume: usize) -> Option<Event> {
         let opened = self.disks.get(volume).and_then(Option::as_ref)?;
         let measured = opened.measure();
@@ -213,7 +216,7 @@ impl LocalDisks {
         self.disks.get(volume).and_then(Option::as_ref).is_some_and(|disk| disk.data.supports_discard())
     }
 
-    /// What has a volume's data, unless that is a block device.
+    /// Returns the descriptor of a volume's data store if that is a regular file and not a block device.
     pub(super) fn regular_file(&self, volume: usize) -> Option<Descriptor> {
         let data = &self.disks.get(volume)?.as_ref()?.data;
         (!data.is_block_device()).then(|| data.descriptor().clone())
@@ -250,14 +253,14 @@ impl LocalDisks {
         watch.is_some_and(|watch| area == Area::Metadata || watch.reaches_end(end))
     }
 
-    /// What was asked of a volume and has not ended.
+    /// Returns the tickets of a volume's queued and running operations.
     pub(super) fn unfinished(&self, volume: usize) -> BTreeSet<Ticket> {
         let begun = self.jobs.iter().map(|(_, job)| (job.volume, job.ticket));
         let all = begun.chain(self.waiting.iter().map(|waiting| (waiting.volume, waiting.ticket)));
         all.filter(|(of, _)| *of == volume).map(|(_, ticket)| ticket).collect()
     }
 
-    /// Has a range read into the page cache, where that is used and little else is going on.
+    /// Asks the kernel to read a range into the page cache. Does nothing with direct I/O or if the ring is busy.
     pub(super) fn read_ahead(&self, volume: usize, bytes: Range<u64>, ring: &mut Ring) {
         let Some(data) = self.data(volume).filter(|data| !data.is_direct()) else { return };
         for offset in bytes.step_by(AHEAD_PIECE_BYTES as usize).take(AHEAD_OPERATIONS_MAX.saturating_sub(ring.len())) {
@@ -270,17 +273,17 @@ impl LocalDisks {
         self.disks.get(volume).and_then(Option::as_ref).and_then(|disk| disk.data.is_rotational()).unwrap_or(false)
     }
 
-    /// Takes over an opened disk.
+    /// Installs an opened disk for a volume, and registers its descriptors with the ring.
     pub(super) fn place(&mut self, volume: usize, opened: Opened, ring: &mut Ring) {
         for file in std::iter::once(&opened.data).chain(&opened.metadata) {
-            // Without a registration everything works, a little slower.
+            // Registration is only an optimization.
             let _ = ring.register(file.descriptor());
         }
         self.disks[volume] = Some(opened);
         self.soil(volume);
     }
 
-    /// Closes a volume's disk, and with it its lock. What has not begun there never will.
+    /// Closes a volume's disk, which releases its lock. Returns failure events for the operations that had not started.
     pub(super) fn release(&mut self, volume: usize, ring: &mut Ring) -> Vec<Event> {
         if let Some(opened) = self.disks.get_mut(volume).and_then(Option::take) {
             let files = std::iter::once(&opened.data).chain(&opened.metadata);
@@ -293,7 +296,7 @@ impl LocalDisks {
         gone.into_iter().map(without_disk).collect()
     }
 
-    /// Counts bytes on their way into the page cache, and has the kernel write there what has gathered.
+    /// Counts bytes written to the page cache, and starts writeback when they reach `DIRTY_BYTES_MAX`.
     fn gather(&mut self, volume: usize, bytes: u64, ring: &mut Ring) {
         let Some(disk) = self.disks.get(volume).and_then(Option::as_ref).filter(|disk| !disk.data.is_direct()) else {
             return;
@@ -303,31 +306,32 @@ impl LocalDisks {
             return;
         }
         let operation = Operation::WriteBack { file: disk.data.descriptor().clone() };
-        // Where there is no room it is tried with the next write. An error is one of the disk's, and the next sync has it.
+        // If the ring is full, the next write tries again. The next sync reports any writeback error.
         if ring.push_tagged(operation, Tag::Ignored.encode()).is_ok() {
             self.dirty_bytes[volume] = 0;
         }
     }
 
-    /// Closes all disks. Descriptors that operations in flight hold are closed with the last of these.
+    /// Closes all disks. A descriptor that is used by operations in flight closes when the last of them completes.
     pub(super) fn release_all(&mut self, ring: &mut Ring) {
         for volume in 0..self.disks.len() {
-            // Nobody is left to hear of what had not begun.
+            // The replica is stopping, so the failure events have no recipient.
             let _ = self.release(volume, ring);
         }
     }
 
-    /// Lets go of released disks that the ring still had.
+    /// Unregisters the descriptors of released disks that the ring no longer uses.
     fn retire(&mut self, ring: &mut Ring) {
         self.retired.retain(|descriptor| ring.unregister(descriptor).is_err());
     }
 
-    /// Whether descriptors wait for the ring to let them go, which it does not announce.
+    /// Whether any descriptors still have to be unregistered. The ring gives no notification when that becomes
+    /// possible.
     pub(super) fn is_retiring(&self) -> bool {
         !self.retired.is_empty()
     }
 
-    /// What has failed since this was last asked.
+    /// Returns the disk errors since the last call, each with its volume.
     pub(super) fn take_errors(&mut self) -> Vec<(usize, String)> {
         std::mem::take(&mut self.errors)
     }
@@ -336,25 +340,26 @@ impl LocalDisks {
         self.jobs.is_empty() && self.waiting.is_empty()
     }
 
-    /// Takes an operation, for the next `pump`. What can never begin ends there.
+    /// Queues an operation for the next `pump`, which fails it if it cannot start.
     pub(super) fn submit(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
         let doubt = self.unheard[volume].as_ref().map(|(_, reason)| reason.clone());
         self.waiting.push_back(Waiting { volume, ticket, operation, doubt });
     }
 
-    /// Whether the next `pump` begins with copies from and to the page cache.
+    /// Whether the next `pump` starts with inline copies to or from the page cache.
     pub(super) fn is_about_to_copy(&self) -> bool {
         self.waiting.front().is_some_and(|waiting| self.is_inline(waiting))
     }
 
-    /// The machine is being told that this operation has failed.
+    /// Records that the replica is receiving the failure of operation `ticket`, so a failed sync no longer affects new
+    /// operations.
     pub(super) fn on_failure_heard(&mut self, ticket: Ticket) {
         for unheard in &mut self.unheard {
             unheard.take_if(|(failed, _)| *failed == ticket);
         }
     }
 
-    /// Begins what there is room for by now.
+    /// Starts as many stalled steps and queued operations as there is room for.
     pub(super) fn pump(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
         while !ring.is_full()
             && let Some((key, step)) = self.stalled.pop_front()
@@ -379,11 +384,11 @@ impl LocalDisks {
         self.jobs.len() < JOBS_MAX && self.stalled.is_empty()
     }
 
-    /// Whether it is a copy that the loop does by itself.
+    /// Whether the loop performs this operation itself, as a page cache copy, instead of through the ring.
     fn is_inline(&self, waiting: &Waiting) -> bool {
         let Some(disk) = self.disks[waiting.volume].as_ref().filter(|_| waiting.doubt.is_none()) else { return false };
         let writes_pages = || match &waiting.operation {
-            // A part of a page would have the rest read first.
+            // A partial page write would first have to read the rest of the page.
             DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: false } => {
                 (offset | payload.len() as u64).is_multiple_of(ALIGNMENT as u64)
                     && !self.may_restore_size(waiting.volume, Area::Data, offset + payload.len() as u64)
@@ -392,7 +397,7 @@ impl LocalDisks {
         };
         match disk.inline {
             Punted::None => false,
-            // While ext4 commits, a write may wait for the disk.
+            // A write may block on the disk while ext4 commits.
             Punted::Writes => {
                 writes_pages()
                     && self.inline_from.is_none()
@@ -402,7 +407,8 @@ impl LocalDisks {
         }
     }
 
-    /// Does those of them that are next. What fails here is left to the ring, which says why.
+    /// Performs the inline copies at the front of the queue. A copy that fails is resubmitted to the ring, which
+    /// reports the error.
     fn copy(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let (mut transfers, mut bytes) = (std::mem::take(&mut self.transfers), 0);
         for waiting in self.waiting.iter().take(JOBS_MAX - self.jobs.len()) {
@@ -482,7 +488,7 @@ impl LocalDisks {
         self.syncs[volume].iter_mut().for_each(|syncs| syncs.is_clean = false);
     }
 
-    /// A step of a job ended.
+    /// Handles the completion of a job's step.
     pub(super) fn on_completion(
         &mut self,
         job: u64,
@@ -524,7 +530,8 @@ impl LocalDisks {
         self.begin_sync(volume, device, ring, events);
     }
 
-    /// This job's sync has failed. What is under way may be among what it has lost, or count on that.
+    /// Handles a failed sync of job `key` by marking all of the volume's operations. Their data may be among the lost
+    /// writes, or depend on them.
     fn doubt(&mut self, key: usize, reason: &Reason) {
         let Job { volume, ticket, .. } = self.jobs[key];
         let begun = self.jobs.iter_mut().map(|(_, job)| (job.volume, &mut job.doubt));
@@ -535,7 +542,7 @@ impl LocalDisks {
         self.unheard[volume] = Some((ticket, reason.clone()));
     }
 
-    /// The job's next step after one that has come to this, or its end.
+    /// Starts the job's next step, or ends the job. `result` is the result of the previous step.
     fn advance(&mut self, key: usize, result: Result<Bytes, Reason>, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Job { volume, is_read, area, offset, bytes, ref steps, .. } = self.jobs[key];
         let is_about_to_write = !is_read && (steps.transfer.is_some() || !steps.patches.is_empty());
@@ -614,7 +621,7 @@ impl LocalDisks {
         self.begin_sync(volume, device, ring, events);
     }
 
-    /// If somebody waits for one, and none is in flight.
+    /// Starts a sync of the device if a job is waiting for one and none is in flight.
     fn begin_sync(&mut self, volume: usize, device: Device, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Syncs { running, next, is_clean } = &mut self.syncs[volume][device as usize];
         let Some(&first) = next.first().filter(|_| running.is_empty()) else { return };
@@ -650,7 +657,7 @@ fn without_disk(Waiting { ticket, operation, .. }: Waiting) -> Event {
     Event::Disk { ticket, result: Err(DiskError { operation, offset, bytes, reason }) }
 }
 
-/// For error messages: what, where, how much.
+/// Returns an operation's name, offset and length, for error messages.
 fn describe(operation: &DiskOperation) -> (&'static str, u64, u64) {
     match operation {
         DiskOperation::Read { offset, bytes, .. } => ("read", *offset, *bytes),
@@ -710,7 +717,7 @@ fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> Steps {
     }
 }
 
-/// The payload itself if its address suits the file, else a copy.
+/// Returns the payload if its address meets the file's alignment, and otherwise an aligned copy.
 fn aligned(payload: Bytes, file: &BlockFile, pool: &BufferPool) -> Bytes {
     if (payload.as_ptr() as usize).is_multiple_of(file.memory_alignment() as usize) {
         return payload;
@@ -718,7 +725,7 @@ fn aligned(payload: Bytes, file: &BlockFile, pool: &BufferPool) -> Bytes {
     pool.copy_of(&payload).freeze()
 }
 
-/// What was read, if anything.
+/// Converts a completion into the data read, which is empty for other operations, or an error message.
 fn result_of(completion: Completion) -> Result<Bytes, Reason> {
     match (completion.result, completion.operation) {
         (Ok(Outcome::Transferred(_)), Operation::ReadAt { buffer, .. }) => Ok(buffer.freeze()),

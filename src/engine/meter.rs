@@ -1,7 +1,7 @@
-//! How many requests there were, and how long they took.
+//! Counts requests and measures their total latency.
 //!
-//! Nothing is kept of a single request: the number in flight, summed up over time, is the sum of their times, as in `/proc/diskstats`. So
-//! a request that hangs shows while it hangs.
+//! No per-request state is kept. As in `/proc/diskstats`, the number of requests in flight, integrated over time,
+//! equals the sum of their latencies. So a hung request is visible while it hangs.
 
 use crate::control::vitals::Traffic;
 use crate::model::time::Instant;
@@ -11,7 +11,7 @@ pub(super) struct Meter {
     traffic: Traffic,
     in_flight: u64,
     waited_ns: u128,
-    /// Up to when `waited_ns` is counted.
+    /// The time up to which `waited_ns` has been accumulated.
     counted: Instant,
 }
 

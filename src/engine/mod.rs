@@ -1,8 +1,9 @@
-//! The only place where machines meet the world: wait, handle, perform.
+//! The I/O layer of a resource: waits for completions, feeds them to the state machines, and performs the resulting
+//! actions.
 //!
-//! One thread and one ring per resource (`resource`). The thread sleeps in its ring; what completes becomes events of
-//! the `replica` machine or bytes of an `nbd` session; what the machine asks for is performed; and everything that has
-//! become ready leaves in the next single enter.
+//! Each resource has one thread and one ring (`resource`). The thread sleeps in its ring. Completions become events for
+//! the `replica` state machine, or bytes for an `nbd` session. The loop performs the replica's actions, and submits all
+//! pending I/O in one ring enter.
 //!
 //! ```text
 //!   clients ──► nbd_server ──┐                    ┌──► local_disk ──► files, devices
@@ -12,12 +13,12 @@
 //!   daemon ──► handle (a mailbox): commands, status, attach, stop
 //! ```
 //!
-//! Invariants: no decision about data is taken here; a machine sees events in the order in which they were reaped, with
-//! a clock read after that; nothing on the data path takes a lock or waits for the control path; what a client or a peer
-//! can make us hold in memory is bounded.
+//! Invariants: this module makes no decisions about data. A state machine sees events in the order in which they were
+//! reaped, with a time read after reaping. The data path takes no locks and never waits for the control path. The
+//! memory that a client or peer can tie up is bounded.
 //!
-//! Not here: what packets, requests and states mean (`replica`, `nbd`), system calls (`io`), configuration files and the
-//! admin socket (`daemon`).
+//! Elsewhere: the meaning of packets, requests and states (`replica`, `nbd`), system calls (`io`), configuration files
+//! and the admin socket (`daemon`).
 
 mod access;
 mod alarm;

@@ -1,11 +1,11 @@
-//! One NBD client: its socket, its session, and what it waits for.
+//! One NBD client connection: its socket, its protocol session and its timeouts.
 //!
 //! ```text
-//!   Negotiating ──export opened──► Open { volume } ──last word said──► closing: replies in flight, then the socket's end
+//!   Negotiating ──export opened──► Open { volume } ──close──► closing: send pending replies, then close the socket
 //! ```
 //!
-//! Invariants: a client that does not read its replies is not read from; while a client closes nothing of it is parsed;
-//! a client lives until every command of it has been answered, even if nobody listens any more.
+//! Invariants: the server stops reading from a client that does not read its replies. No input is parsed while a client
+//! is closing. A client is kept until all of its commands have completed, even if its socket is gone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,52 +33,54 @@ use crate::nbd::terms::Headers;
 use crate::nbd::wire::NbdErrno;
 use crate::replica::action::Closing;
 
-/// Bytes of replies that a client has not taken, above which its requests wait: several times what a socket holds.
+/// The amount of unsent replies above which a client's requests are no longer read: several times a socket's buffer.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
-/// How long a client may take to open an export.
+/// The timeout for a client to open an export.
 pub(super) const NEGOTIATION_PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a client has open, by the index of its volume.
+/// The kind of export that a client has open, with its volume's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Open {
     Volume(usize),
-    /// As it was before it lost a split brain.
+    /// The undo snapshot: the volume before its writes were discarded in a split brain.
     Undo(usize),
-    /// As it was at the last checkpoint.
+    /// The image of the volume at the last checkpoint.
     Image(usize),
 }
 
 #[derive(Debug)]
 pub(super) struct NbdClient {
     pub(super) id: u64,
-    /// Where it comes from, if over TCP or vsock.
+    /// The client's host, if it connected over TCP or vsock.
     pub(super) host: Option<String>,
     pub(super) stream: Stream,
     session: Session,
-    /// What its listener offers.
+    /// The TLS settings of the listener that accepted the client.
     tls: Option<NbdTls>,
     pub(super) open: Option<Open>,
-    /// When it must have opened something.
+    /// The deadline for opening an export.
     negotiate_by: Instant,
-    /// When its socket has last given or taken something, or it has last waited for us.
+    /// The last time that the socket sent or received data, or that the client had commands in flight.
     pub(super) active_at: Instant,
-    /// Since when it could have given memory back, by reading replies or by ending a payload. A part of a payload does not count.
+    /// The time since which the client has held memory that it could free, by reading replies or by finishing a
+    /// payload. Sending part of a payload does not reset it.
     pub(super) hoards_since: Option<Instant>,
-    /// Commands were in flight when it was last looked at.
+    /// Whether commands were in flight at the last `pump`.
     was_busy: bool,
     idle: Option<Duration>,
-    /// Replies that may wait for it now. Refusals have no payload, and take memory all the same.
+    /// The current limit for unsent replies, in bytes. Error replies have no payload, but still use memory.
     reply_bytes_max: usize,
-    /// Bytes may wait in the session that it could not take.
+    /// Whether the session may hold received bytes that it has not parsed yet.
     is_stalled: bool,
-    /// Nothing more is taken from it.
+    /// Whether the client is closing, so no more input is accepted.
     is_closing: bool,
-    /// It has said `DISC`, after which the protocol wants its commands done, and has not been sent away since.
+    /// Whether the client has sent `DISC` and the server has not closed it since. The protocol then requires its
+    /// pending commands to be completed.
     has_taken_leave: bool,
-    /// It was given up for somebody who waits for its place.
+    /// Whether the client was evicted to free a connection slot for a new one.
     pub(super) makes_room: bool,
-    /// A command other than `DISC` has come from it.
+    /// Whether the client has sent any command other than `DISC`.
     pub(super) has_asked: bool,
     /// The number of zeroes to append to the reply of each read that [`Self::clip_read`] has shortened, by slot.
     padding: BTreeMap<u32, usize>,
@@ -143,12 +145,12 @@ impl NbdClient {
         self.is_stalled = true;
     }
 
-    /// Bytes of payload that it holds: of its commands, and of replies that it has not taken.
+    /// Returns the payload bytes that the client holds, in its commands and its unsent replies.
     pub(super) fn payload_bytes_held(&self) -> u64 {
         self.session.payload_bytes_held() + self.stream.waiting_bytes() as u64
     }
 
-    /// As `Session::allow`, of all that it holds.
+    /// Sets the client's memory limits like `Session::allow`, but counts its unsent replies too.
     pub(super) fn allow(&mut self, below: u64, at_most: u64) {
         let replies = self.stream.waiting_bytes() as u64;
         self.reply_bytes_max = REPLY_BYTES_MAX.min(below.max(at_most) as usize);
@@ -159,7 +161,7 @@ impl NbdClient {
         self.may_take() && self.session.waits_for_memory()
     }
 
-    /// Takes what a receive brought, for `step`.
+    /// Buffers the result of a receive, for `step` to parse.
     pub(super) fn on_received(
         &mut self,
         pieces: impl Iterator<Item = Bytes>,
@@ -174,14 +176,14 @@ impl NbdClient {
         }
         match result {
             Ok(()) => {}
-            // It may have closed its own half only, and wait for what it has asked for. If not, a send finds that out.
+            // The client may have closed only its sending side, and still expect replies. If not, a send will fail.
             Err(Break::Closed) => self.is_closing = true,
             Err(error @ Break::Tls(_)) => self.close_for(&error.to_string()),
             Err(Break::Socket(error)) => self.on_broken(&error.to_string(), now, ring),
         }
     }
 
-    /// Parses what is there, if it may.
+    /// Parses the buffered input, unless the client is closing or has too many unsent replies.
     pub(super) fn step(&mut self, exports: &Exports<'_>, outputs: &mut Vec<Output>) {
         if !self.may_take() || !self.is_stalled {
             return;
@@ -194,7 +196,7 @@ impl NbdClient {
         let certificate = self.stream.tunnel().and_then(Tunnel::certificate);
         self.session.handle(&Guarded { exports, allowed, certificate }, outputs);
         self.is_stalled = self.session.wants_pause();
-        // A new request begins with the next byte: from here on its payload can be foreseen.
+        // The next byte starts a new request, so the inbox can align payloads from here on.
         if self.stream.inbox.framing() == Framing::Opaque
             && self.stream.tunnel().is_none()
             && let Some(headers) = self.session.headers()
@@ -218,13 +220,13 @@ impl NbdClient {
         }
     }
 
-    /// Whether `step` would do something.
+    /// Whether `step` has input that it may parse.
     pub(super) fn is_ready(&self) -> bool {
         self.is_stalled && self.may_take() && !self.session.wants_pause()
     }
 
-    /// Answers a command. A client of another host is not told that the volume is served here no more, but hung up on: an error would reach
-    /// its application, and what is not answered it can ask of whoever serves next.
+    /// Sends the reply to a command. If the volume is no longer served here, a remote client is disconnected instead.
+    /// An error would reach its application, whereas it can resend an unanswered request to the next server.
     pub(super) fn reply(&mut self, slot: u32, mut reply: Reply) {
         if let (Some(zeroes), Reply::Data(pieces)) = (self.padding.remove(&slot), &mut reply) {
             pieces.push(vec![0; zeroes].into());
@@ -242,12 +244,12 @@ impl NbdClient {
         }
     }
 
-    /// Sends bytes of the session's own.
+    /// Queues bytes that the session generated, such as negotiation replies.
     pub(super) fn send(&mut self, bytes: Bytes) {
         self.stream.outbox().push(bytes);
     }
 
-    /// What was sent until now leaves as plain text, and nothing after it.
+    /// Starts TLS. Output queued so far is sent unencrypted, and all later output is encrypted.
     pub(super) fn start_tls(&mut self) {
         let config = self.tls.as_ref().expect("only what was offered is begun").config.borrow().clone();
         match ServerConnection::new(config) {
@@ -256,7 +258,7 @@ impl NbdClient {
         }
     }
 
-    /// Takes nothing more; replies in flight are still sent if the client may still be reading.
+    /// Stops accepting input. Pending replies are still sent if the client may be reading.
     pub(super) fn close(&mut self, reason: &CloseReason) {
         self.has_taken_leave = reason.is_orderly();
         match reason.is_silent_refusal() {
@@ -266,28 +268,29 @@ impl NbdClient {
         self.is_closing = true;
     }
 
-    /// Whether work that has not begun is still to be done for it.
+    /// Whether work that has not started must still be done for this client: it is open, or it closed with `DISC`.
     pub(super) fn is_owed_work(&self) -> bool {
         !self.is_closing || self.has_taken_leave
     }
 
-    /// What it has called itself.
+    /// Returns the name that the client gave for itself, if any.
     pub(super) fn name(&self) -> Option<&str> {
         self.session.client()
     }
 
-    /// Whether it has opened nothing yet.
+    /// Whether the client is still negotiating: it has opened no export and is not closing.
     pub(super) fn is_negotiating(&self) -> bool {
         self.open.is_none() && !self.is_closing
     }
 
-    /// Lets the client go at once.
+    /// Closes the connection immediately, without sending pending replies.
     pub(super) fn give_up(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         self.close_for(reason);
         self.stream.end(now, Closing::AtOnce, ring);
     }
 
-    /// Lets the client go because the volume does.
+    /// Starts closing the connection from the server's side, for example because the volume is no longer served. Logs
+    /// `reason`.
     pub(super) fn close_for(&mut self, reason: &str) {
         self.has_taken_leave = false;
         if !self.is_closing {
@@ -296,7 +299,7 @@ impl NbdClient {
         self.is_closing = true;
     }
 
-    /// The socket is broken.
+    /// Closes the connection immediately after a socket error.
     pub(super) fn on_broken(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         if !self.is_closing {
             tracing::debug!(client = self.id, reason, "a client is gone");
@@ -305,7 +308,7 @@ impl NbdClient {
         self.stream.end(now, Closing::AtOnce, ring);
     }
 
-    /// Begins what can begin.
+    /// Applies the client's timeouts, and starts any sends and receives that are possible.
     pub(super) fn pump(&mut self, now: Instant, ring: &mut Ring) {
         if std::mem::replace(&mut self.was_busy, self.session.in_flight() > 0) {
             self.active_at = now;
@@ -329,7 +332,7 @@ impl NbdClient {
         self.hoards_since = hoards.then(|| self.hoards_since.unwrap_or(now));
     }
 
-    /// Whether it may be forgotten.
+    /// Whether the client can be removed: its stream has ended and no commands are in flight.
     pub(super) fn is_over(&self) -> bool {
         self.stream.is_over() && self.session.in_flight() == 0
     }
@@ -355,13 +358,13 @@ fn session_limits(limits: &NbdLimits) -> Limits {
     Limits { payload_bytes_in_flight_max: limits.client_bytes, ..Limits::default() }
 }
 
-/// The name of a command towards the machine: client, slot, and whether data is the answer.
+/// Builds a command's request id for the replica from the client id, the slot, and whether it is a read.
 pub(super) fn request_id(client: u64, command: &Command) -> RequestId {
     let is_read = matches!(command.kind, CommandKind::Read { .. });
     RequestId(client << 32 | u64::from(command.slot) << 1 | u64::from(is_read))
 }
 
-/// The parts of such a name.
+/// Splits a request id into the client id, the slot, and whether it is a read.
 pub(super) fn parts(id: RequestId) -> (u64, u32, bool) {
     let slot = u32::try_from(id.0 >> 1 & u64::from(u32::MAX >> 1)).expect("31 bits");
     (id.0 >> 32, slot, id.0 & 1 == 1)

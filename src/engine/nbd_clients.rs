@@ -1,10 +1,10 @@
-//! All clients of a resource: which of them have to be looked at, and how they share memory.
+//! The set of a resource's NBD clients: tracks which ones need service, and shares memory among them.
 //!
-//! A pass of the loop looks only at those to whom something has happened, so a thousand that wait cost nothing.
+//! A pass of the loop visits only the clients that had an event, so a thousand idle clients cost nothing.
 //!
-//! Invariant: the payload that all hold is at most [`NbdLimits::memory_bytes`], and the refusals of one receive each.
-//! Each may hold [`PART_BYTES`] while there is any;
-//! more is given only while what goes beyond these parts is less than half of it.
+//! Invariant: all clients together hold at most [`NbdLimits::memory_bytes`] of payload, plus each client's error
+//! replies to one receive. Each client may hold [`PART_BYTES`] while any memory is free. It gets more only while the
+//! total beyond these shares is less than half of the limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,25 +15,26 @@ use crate::io::ring::Ring;
 use crate::model::time::{Instant, earlier};
 use crate::nbd::session::Limits;
 
-/// What each client may hold while others are greedy: a queue of small requests.
+/// The memory that each client may hold even when others use a lot: enough for a queue of small requests.
 const PART_BYTES: u64 = 2 << 20;
 
-/// How long one may sit on memory, neither ending a request nor taking replies, while others wait for it.
+/// How long a client may hold memory without finishing a request or reading replies, while other clients wait for
+/// memory.
 const HOARDING_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How often at most all are looked at for their deadlines.
+/// The minimum interval between checks of all clients' deadlines.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Place {
     client: NbdClient,
-    /// Its share of [`Held`].
+    /// This client's contribution to [`Held`].
     bytes_held: u64,
     is_touched: bool,
     is_starved: bool,
 }
 
-/// Bytes of payload.
+/// The payload bytes held by all clients: in total, and beyond each client's `PART_BYTES`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Held {
     all: u64,
@@ -41,7 +42,7 @@ struct Held {
 }
 
 impl Held {
-    /// When one client has gone from so much to so much.
+    /// Returns the totals after one client's usage has changed from `from` to `to` bytes.
     fn changed(self, from: u64, to: u64) -> Self {
         let beyond_parts = self.beyond_parts - from.saturating_sub(PART_BYTES) + to.saturating_sub(PART_BYTES);
         Self { all: self.all - from + to, beyond_parts }
@@ -51,12 +52,12 @@ impl Held {
 #[derive(Debug)]
 pub(super) struct Clients {
     pub(super) limits: NbdLimits,
-    /// The oldest first.
+    /// The clients by id, so the oldest is first.
     places: BTreeMap<u64, Box<Place>>,
     touched: Vec<u64>,
-    /// Those whose next request waits for memory that others hold, the first first.
+    /// The clients whose next request waits for memory that others hold, in FIFO order.
     starved: VecDeque<u64>,
-    /// Memory was given back since they have tried.
+    /// Whether memory has been freed since the starved clients last tried.
     has_freed: bool,
     held: Held,
     sweep_at: Option<Instant>,
@@ -77,12 +78,12 @@ impl Clients {
         self.places.values().map(|place| &place.client)
     }
 
-    /// A client, which is looked at in this pass.
+    /// Returns a client, and marks it for service in this pass.
     pub(super) fn touch(&mut self, id: u64) -> Option<&mut NbdClient> {
         Some(self.places.get_mut(&id)?.touch(&mut self.touched))
     }
 
-    /// The same of all that are meant.
+    /// Returns all clients that match `is_meant`, and marks them for service in this pass.
     pub(super) fn touch_all(&mut self, is_meant: impl Fn(&NbdClient) -> bool) -> impl Iterator<Item = &mut NbdClient> {
         self.places
             .values_mut()
@@ -90,7 +91,7 @@ impl Clients {
             .map(|place| place.touch(&mut self.touched))
     }
 
-    /// Lets each that can parse more do so, with what there is of memory.
+    /// Calls `parse` for each client that has input to parse, within the memory that it may use.
     pub(super) fn step(&mut self, mut parse: impl FnMut(&mut NbdClient)) {
         let starved = if std::mem::take(&mut self.has_freed) { self.starved.len() } else { 0 };
         let mut served = Vec::new();
@@ -109,7 +110,7 @@ impl Clients {
                 let whole = self.limits.memory_bytes.saturating_sub(others.all);
                 let half = (self.limits.memory_bytes / 2).saturating_sub(others.beyond_parts);
                 let half = half.min(whole.saturating_sub(Limits::default().discard_bytes_max.into()));
-                // Who has just given memory back does not take it again before those that wait.
+                // A client that has just freed memory must not take it again ahead of the waiting clients.
                 let is_next = turn < starved || self.starved.is_empty() && served.is_empty();
                 place.client.allow(if is_next { half } else { 0 }, whole.min(PART_BYTES));
                 if !place.client.is_ready() {
@@ -126,7 +127,7 @@ impl Clients {
         self.starved.extend(served);
     }
 
-    /// Begins sends and receives; those that are over are returned.
+    /// Starts the sends and receives of the marked clients. Removes and returns the clients that have finished.
     pub(super) fn pump(&mut self, now: Instant, ring: &mut Ring) -> Vec<NbdClient> {
         if self.sweep_at.take_if(|at| *at <= now).is_some() {
             let is_scarce = !self.starved.is_empty();
@@ -170,7 +171,7 @@ impl Place {
         &mut self.client
     }
 
-    /// Whether it holds less than it did.
+    /// Updates `total` with this client's current memory use. Returns whether that use has decreased.
     fn recount(&mut self, total: &mut Held) -> bool {
         let before = std::mem::replace(&mut self.bytes_held, self.client.payload_bytes_held());
         *total = total.changed(before, self.bytes_held);

@@ -1,12 +1,12 @@
-//! NBD clients of a resource: listeners, sessions, and the way between commands and requests.
+//! The NBD server of a resource: listeners, sessions, and the translation between NBD commands and replica requests.
 //!
-//! A command becomes a request of the machine and its reply the command's; the two protocols agree on everything else.
-//! What needs no machine is answered here: `CACHE` (a hint for the page cache), the `fast` form of writing zeroes
-//! where that would not be fast, and commands beyond the end of a volume that has shrunk.
+//! A command becomes a request to the replica, whose result becomes the command's reply. Commands that do not need the
+//! replica are answered here: `CACHE` (a page cache hint), a `fast` write-zeroes that would not be fast, and commands
+//! beyond the end of a volume that has shrunk.
 //!
-//! Invariant: the machine knows how many clients have a volume open before the client does.
+//! Invariant: the replica learns that a client has opened a volume before the client does.
 //!
-//! Not here: their memory (`nbd_clients`).
+//! `nbd_clients` manages the clients' memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -40,24 +40,25 @@ use crate::nbd::wire::NbdErrno;
 use crate::replica::action::RequestError;
 use crate::replica::event::{Event, Request, RequestKind};
 
-/// Of a longer trim or write of zeroes the machine is given so much at a time: it keeps books on every few MiB, and with 64-bit headers
-/// one command may be the whole volume. 4 GiB, what can be asked without them.
+/// The most that the replica gets at a time of a trim or write-zeroes: 4 GiB, the limit without 64-bit headers. With
+/// them, one command can cover the whole volume, and the replica keeps state for every few MiB.
 const STRIDE_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
 
-/// From so many percent of the process's descriptors on no client is taken: the rest is for the admin socket, peers, disks and
-/// handlers.
+/// The percentage of the process's file descriptors in use at which new clients are rejected. The rest is reserved for
+/// the admin socket, peers, disks and handlers.
 pub(super) const RESERVED_PERCENT: u64 = 75;
 
-/// From so many percent on a resource keeps only [`SILENT_MAX`] clients that have opened nothing, so that those of all
-/// resources together leave room for clients that do something.
+/// The percentage of file descriptors in use at which a resource keeps only [`SILENT_MAX`] negotiating clients. That
+/// leaves room, across all resources, for active clients.
 const SCARCE_PERCENT: u64 = 50;
 
-/// A program that opens several connections at once has them all.
+/// The number of negotiating clients kept when descriptors are scarce. It is enough for a program that opens several
+/// connections at once.
 const SILENT_MAX: usize = 16;
 
-/// For clients over TCP. A host that vanished without a word would keep the volume open, and so the node Primary, for ever:
-/// after so much silence it is asked whether it is there, and after twice that it is given up. That also ends who is there
-/// but takes none of its replies for a minute.
+/// The socket options for TCP clients. A host that vanished would otherwise keep the volume open, and so the node
+/// Primary, forever. Keepalive probes start after 30 s of silence, and the connection is dropped after 60 s. This also
+/// drops a live client that reads no replies for a minute.
 const CLIENT_OPTIONS: StreamOptions = StreamOptions {
     send_buffer: None,
     receive_buffer: None,
@@ -65,14 +66,14 @@ const CLIENT_OPTIONS: StreamOptions = StreamOptions {
     user_timeout: Some(Duration::from_secs(60)),
 };
 
-/// A place where clients connect.
+/// A listening socket for NBD clients.
 #[derive(Debug)]
 struct Listener {
     socket: Descriptor,
     place: NbdListen,
-    /// Somebody else has opened it, and keeps it.
+    /// Whether the socket was passed in by another process, which keeps it.
     is_passed: bool,
-    /// An accept, or a pause after one that failed, is in flight.
+    /// Whether an accept, or the pause after a failed one, is in flight.
     is_waiting: bool,
 }
 
@@ -84,7 +85,7 @@ impl Listener {
             NbdListen::Vsock(port) => listeners::vsock(*port)
                 .map_err(|source| EngineError::System { action: "listen on --nbd-vsock", source })?,
         };
-        // A port 0 has become a real one.
+        // Replace port 0 with the port that the kernel assigned.
         let place = tcp::local_address(&socket).map_or_else(|_| place.clone(), NbdListen::Tcp);
         Ok(Self { socket: socket.into(), place, is_passed: false, is_waiting: false })
     }
@@ -116,22 +117,23 @@ pub(super) struct NbdServer {
     is_accepting: bool,
     next_client: u64,
     clients: Clients,
-    /// How many have each thing open.
+    /// The number of clients that have each export open.
     openers: BTreeMap<Open, u32>,
-    /// What is left of requests that are longer than [`STRIDE_SECTORS`].
+    /// The remainders of requests that are longer than [`STRIDE_SECTORS`].
     rests: BTreeMap<RequestId, Request>,
-    /// By volume.
+    /// The serialization of sub-sector writes, by volume.
     gates: BTreeMap<usize, Gate>,
     pub(super) status: BlockStatus,
-    /// For the image of a volume; the loop passes them on.
+    /// Commands for a volume's checkpoint image, which the event loop forwards.
     pub(super) image_commands: Vec<(usize, RequestId, CommandKind)>,
-    /// Empty, and kept to be used again.
+    /// An empty vector, kept to reuse its allocation.
     pieces: Vec<Bytes>,
     outputs: Vec<Output>,
 }
 
 impl NbdServer {
-    /// Opens the listeners, but for those that were passed.
+    /// Creates the server and opens its listeners. A socket in `passed` is used instead of opening one with the same
+    /// address.
     pub(super) fn new(
         places: &[NbdListen],
         passed: &[Descriptor],
@@ -163,15 +165,16 @@ impl NbdServer {
         })
     }
 
-    /// How an export is reached; `own` stands for "any address".
+    /// Returns the NBD URIs of an export, one per listener. `own` replaces a wildcard listen address.
     pub(super) fn uris(&self, export: &str, own: Option<IpAddr>) -> impl Iterator<Item = String> {
         let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required);
         let places = self.listeners.iter().map(|listener| listener.place.clone());
         places.chain(self.shared_port.map(NbdListen::Tcp)).map(move |place| place.uri(export, own, requires_tls))
     }
 
-    /// Accepts on every listener that does not. Whoever comes while somebody makes room waits outside until that one's descriptor is
-    /// back: a crowd that is let in at once would find no room, and those in it that do something would be turned away, too.
+    /// Submits an accept on each listener that has none. While an evicted client still holds its descriptor, new
+    /// connections wait in the backlog. Accepting a burst at once would exhaust the slots, and reject legitimate
+    /// clients too.
     fn listen(&mut self, ring: &mut Ring) {
         if self.listeners.iter().all(|listener| listener.is_waiting)
             || self.clients.iter().any(|client| client.makes_room)
@@ -248,8 +251,8 @@ impl NbdServer {
         Some(NbdClient::new(self.next_client, socket.into(), host, tls, &self.pool, &self.clients.limits, now))
     }
 
-    /// Whether one more client may come. If there are too many, who has been opening nothing for longest goes: connections
-    /// that say nothing must not keep out those that do.
+    /// Returns whether another client can be admitted. If there are too many, it evicts those that have been
+    /// negotiating longest, so that silent connections cannot lock out active ones.
     fn make_room(&mut self, percent_in_use: u64, now: Instant, ring: &mut Ring) -> bool {
         if percent_in_use >= RESERVED_PERCENT {
             return false;
@@ -265,7 +268,7 @@ impl NbdServer {
         !is_full || silent > 0
     }
 
-    /// `take` gives a client's stream what has come for it.
+    /// Handles a client's completed receive. `take` feeds the received data to the client's stream.
     pub(super) fn on_received(
         &mut self,
         id: u64,
@@ -286,7 +289,7 @@ impl NbdServer {
         }
     }
 
-    /// Parses what clients have sent; requests go to `events`.
+    /// Parses the clients' input, and appends the resulting requests to `events`.
     pub(super) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
         let Self { clients, openers, rests, gates, status, image_commands, outputs, .. } = self;
         let mut successors = Vec::new();
@@ -328,7 +331,8 @@ impl NbdServer {
                 }
             }
         });
-        // Before anything is answered. What the earlier ones have asked until now stays ahead of all that follows an answer.
+        // Close a reconnected client's earlier connections before sending any reply. Their requests then stay ahead of
+        // everything that the client sends after a reply.
         for (id, open, name) in successors {
             for earlier in clients.touch_all(|it| it.id < id && it.open == open && it.name() == Some(&name)) {
                 earlier.give_up("it has reconnected on another connection", exports.now, ring);
@@ -336,18 +340,18 @@ impl NbdServer {
         }
     }
 
-    /// Whether a client has got a reply.
+    /// Advances the `BLOCK_STATUS` queries. Returns whether a reply was queued.
     pub(super) fn answer_block_status(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> bool {
         self.status.advance(exports, ring).map(|(id, reply)| self.answer(id, reply)).is_some()
     }
 
-    /// Answers what the machine was not asked.
+    /// Sends the reply to a command that did not go to the replica.
     pub(super) fn answer(&mut self, id: RequestId, reply: Reply) {
         let (client, slot, _) = parts(id);
         self.clients.touch(client).expect("a client lives until it is answered").reply(slot, reply);
     }
 
-    /// The machine has answered a request; what comes next goes to `events`.
+    /// Handles the replica's result for a request. Replies to the client, or appends the follow-up request to `events`.
     pub(super) fn reply(
         &mut self,
         id: RequestId,
@@ -367,7 +371,7 @@ impl NbdServer {
                 let gate = self.gates.entry(rest.volume).or_default();
                 return gate.submit(first_stride(&mut self.rests, rest), None, events);
             }
-            // Its client may be back by another connection, and write where zeroes were still to come.
+            // Do not continue: the client may have reconnected, and be writing to the range that is still to be zeroed.
             result = Err(RequestError::GoingDown);
         }
         let reply = match result {
@@ -378,7 +382,7 @@ impl NbdServer {
         client.reply(slot, reply);
     }
 
-    /// Lets go of everyone who has an export open.
+    /// Closes all clients that have a live volume open.
     pub(super) fn close_openers(&mut self, reason: &str) {
         for id in self.gates.values_mut().flat_map(Gate::abandon).collect::<Vec<_>>() {
             self.rests.remove(&id);
@@ -389,21 +393,21 @@ impl NbdServer {
         }
     }
 
-    /// Lets go of everyone who has a volume's kept image open.
+    /// Closes all clients that have this volume's undo snapshot open.
     pub(super) fn close_undo(&mut self, volume: usize, reason: &str) {
         for client in self.clients.touch_all(|client| client.open == Some(Open::Undo(volume))) {
             client.close_for(reason);
         }
     }
 
-    /// The same of the images of a checkpoint.
+    /// Closes all clients that have a checkpoint image open.
     pub(super) fn close_images(&mut self, reason: &str) {
         for client in self.clients.touch_all(|client| matches!(client.open, Some(Open::Image(_)))) {
             client.close_for(reason);
         }
     }
 
-    /// Lets go of everyone and takes no one.
+    /// Closes all clients, and stops accepting new ones.
     pub(super) fn close_all(&mut self, reason: &str) {
         self.is_accepting = false;
         for client in self.clients.touch_all(|_| true) {
@@ -411,7 +415,7 @@ impl NbdServer {
         }
     }
 
-    /// Takes clients again.
+    /// Resumes accepting clients.
     pub(super) fn reopen(&mut self) {
         self.is_accepting = true;
     }
@@ -428,7 +432,7 @@ impl NbdServer {
         self.openers.keys().any(|open| matches!(open, Open::Image(_)))
     }
 
-    /// Begins accepts, sends and receives, and forgets who has gone.
+    /// Starts accepts, sends and receives, and removes the clients that have finished.
     pub(super) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         for gone in self.clients.pump(now, ring) {
             events.extend(count_opener(&mut self.openers, &gone, -1));
@@ -449,7 +453,8 @@ fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
     tcp::peer_address(socket).ok().map(|address| address.ip().to_string())
 }
 
-/// A client has opened something, or has gone; what the machine has to know of that.
+/// Updates the open count when a client opens an export or leaves. For a live volume, returns the event that tells the
+/// replica the new count.
 fn count_opener(all: &mut BTreeMap<Open, u32>, client: &NbdClient, change: i32) -> Option<Event> {
     let open = client.open?;
     let openers = all.remove(&open).unwrap_or(0).checked_add_signed(change).expect("who goes has come");
@@ -457,26 +462,26 @@ fn count_opener(all: &mut BTreeMap<Open, u32>, client: &NbdClient, change: i32) 
     if let Open::Volume(volume) = open { Some(Event::Openers { volume, openers }) } else { None }
 }
 
-/// What becomes of a command.
+/// How an NBD command is to be handled.
 enum Translated {
-    /// The machine decides.
+    /// Submit this request to the replica.
     Request(Request, Option<Remainder>),
-    /// The machine reads what a snapshot keeps of a volume.
+    /// Have the replica read this range from the volume's undo snapshot.
     UndoRead(usize, SectorRange),
-    /// It is for the image of a volume.
+    /// Forward the command to the volume's checkpoint image.
     Image(usize, CommandKind),
-    /// It asks for block status.
+    /// Queue this block status query.
     Question(Question),
-    /// It is answered at once.
+    /// Send this reply immediately.
     Answer(Reply),
 }
 
 fn translate(id: RequestId, open: Open, command: CommandKind, exports: &Exports<'_>, ring: &mut Ring) -> Translated {
     let (volume, remainder, kind) = match (open, command) {
-        // Nothing of that reply is sent.
+        // This reply is never sent on the wire.
         (_, CommandKind::Disconnect) => return Translated::Answer(Reply::Done),
         (Open::Image(volume), command) => return Translated::Image(volume, command),
-        // It is read-only and has no contexts: all else that gets so far asks for nothing.
+        // The export is read-only and has no metadata contexts, so any other command that gets here is a no-op.
         (Open::Undo(volume), command) => match request_kind(command) {
             Some(RequestKind::Read(range)) => return Translated::UndoRead(volume, range),
             _ => return Translated::Answer(Reply::Done),
@@ -517,7 +522,7 @@ fn first_stride(rests: &mut BTreeMap<RequestId, Request>, mut request: Request) 
     request
 }
 
-/// Cuts a request down to one stride; what is left of it, if anything.
+/// Truncates a trim or write-zeroes to `STRIDE_SECTORS`, and returns the remainder, if any.
 fn split_off_rest(kind: &mut RequestKind) -> Option<RequestKind> {
     let cut = |range: &mut SectorRange| {
         let sectors = range.sectors.checked_sub(STRIDE_SECTORS).filter(|sectors| *sectors > 0)?;
@@ -533,7 +538,8 @@ fn split_off_rest(kind: &mut RequestKind) -> Option<RequestKind> {
     }
 }
 
-/// What a command of whole sectors asks of the replica; `None` if it asks nothing.
+/// Converts a sector-aligned NBD command into a replica request. Returns `None` for commands that do not involve the
+/// replica.
 #[must_use]
 pub fn request_kind(command: CommandKind) -> Option<RequestKind> {
     let sector = |offset: u64| Sector(offset / SECTOR_BYTES);
@@ -550,7 +556,7 @@ pub fn request_kind(command: CommandKind) -> Option<RequestKind> {
     })
 }
 
-/// What a client is told of a request that has failed.
+/// Maps a failed request's error to the NBD error code for the client.
 #[must_use]
 pub fn errno(error: RequestError) -> NbdErrno {
     match error {

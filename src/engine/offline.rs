@@ -1,15 +1,16 @@
-//! What the CLI does to metadata while no daemon has the device: make, print, restore, wipe, look, apply.
+//! The CLI's offline metadata commands, for a device that no daemon has attached: create, dump, restore, wipe, inspect
+//! and `apply-al`.
 //!
-//! Every verb opens and locks the device that holds the metadata (of a shared one, its slot), so a running daemon is
-//! noticed and named. Verbs return what is to be printed; errors carry the exit code that `drbdmeta` has for them. They run
-//! on a runtime of their own, so they must not be called from async code.
+//! Every command opens and locks the metadata device, or its slot of a shared one, so a running daemon is detected and
+//! named. Commands return the text to print, and errors carry `drbdmeta`'s exit codes. They start their own runtime, so
+//! they must not be called from async code.
 //!
-//! Invariants: nothing but blank space is overwritten unless forced, and even then nothing that is known to reach into the
-//! place of the metadata; valid metadata of the other version is converted, not overwritten; a superblock is written last,
-//! after everything that it speaks of is durable, and an old one is removed first: a crash in between leaves no metadata,
-//! never wrong metadata.
+//! Invariants: only blank space is overwritten unless forced, and even then nothing that is known to extend into the
+//! metadata area. Valid metadata of the other version is converted, not overwritten. The old superblock is removed
+//! first, and the new one is written last, after everything that it describes is durable. So a crash leaves no
+//! metadata, never wrong metadata.
 //!
-//! Not here: which path and placement a volume has (`config`), formats (`metadata`).
+//! `config` supplies a volume's path and placement, and `metadata` defines the formats.
 
 mod check_resize;
 mod device;
@@ -33,44 +34,44 @@ pub use self::check_resize::check_resize;
 pub use self::device::Found;
 pub(crate) use self::old_end::find_old_end;
 
-/// Where a volume's metadata is.
+/// The location of a volume's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataPlace {
-    /// The device or file that holds it: the backing device itself if internal.
+    /// The device or file that holds the metadata. For internal metadata, this is the backing device.
     pub path: PathBuf,
-    /// Where on it.
+    /// The position of the metadata on that device.
     pub placement: Placement,
 }
 
-/// What new metadata should be like.
+/// The parameters for creating metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewMetadata {
-    /// Its version; `None` keeps that of what is there, and gives a blank disk v09.
+    /// The metadata version. `None` keeps the existing version, or uses v09 on a blank disk.
     pub format: Option<Format>,
-    /// Bitmap slots; v08 always has one.
+    /// The number of bitmap slots. v08 always has one.
     pub max_peers: u32,
-    /// Shape of the activity log.
+    /// The striping of the activity log.
     pub striping: Striping,
-    /// The largest request of the peer to assume before it says so itself, in bytes; 0 if nothing is known.
+    /// The peer's maximum request size in bytes, assumed until the peer reports it. 0 if unknown.
     pub peer_max_bio_size: u32,
-    /// Also over what is there, unless that would cut off a file system.
+    /// Overwrite existing contents, unless that would truncate a file system.
     pub force: bool,
 }
 
 impl NewMetadata {
-    /// Metadata of that version for blank disks, as most want it.
+    /// Returns the default parameters for metadata of this version on a blank disk.
     #[must_use]
     pub fn plain(format: Format, max_peers: u32) -> Self {
         Self { format: Some(format), max_peers, striping: Striping::default(), peer_max_bio_size: 0, force: false }
     }
 }
 
-/// What a verb has to say.
+/// The output of an offline command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Said {
-    /// The answer, for standard output.
+    /// The result, for standard output.
     pub text: String,
-    /// What else is worth knowing, for standard error.
+    /// Additional notes, for standard error.
     pub remarks: String,
 }
 
@@ -80,65 +81,65 @@ impl From<String> for Said {
     }
 }
 
-/// Why a verb was not carried out.
+/// The reason why an offline metadata command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
-    /// The device cannot be opened, or somebody has it.
+    /// The device cannot be opened, or is in use.
     #[error(transparent)]
     Open(#[from] BlockFileError),
-    /// It cannot be read or written.
+    /// The device cannot be read or written.
     #[error(transparent)]
     Transfer(#[from] BulkError),
-    /// There is nothing usable.
+    /// The device has no usable metadata.
     #[error("{path}: {reason}", path = path.display())]
     NoMetadata {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// What is wrong with what is there.
+        /// Why the superblock was rejected.
         reason: SuperblockError,
     },
-    /// Metadata does not fit.
+    /// The metadata does not fit on the device.
     #[error("{path}: {reason}", path = path.display())]
     Layout {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// Why not.
+        /// Why no layout fits.
         reason: LayoutError,
     },
-    /// What should be written would not be read again.
+    /// The metadata to be written would be rejected when read back from this device.
     #[error("{path}: the dump describes metadata that cannot be used on this device: {reason}; nothing was changed", path = path.display())]
     Unusable {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the superblock would be rejected.
         reason: SuperblockError,
     },
-    /// Metadata of the other version is there, and cannot become what is wanted.
+    /// The device has metadata of the other version, which cannot be converted as requested.
     #[error(
         "{path}: there is {from} metadata for {max_peers} peers, which cannot be converted to {to}{}; nothing was changed \
          (wipe-md removes it)", why_not(*.max_peers, *.is_striped), path = path.display()
     )]
     Conversion {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// Its format.
+        /// The existing format.
         from: Format,
-        /// What was asked for.
+        /// The requested format.
         to: Format,
-        /// Slots it has.
+        /// The number of bitmap slots in the existing metadata.
         max_peers: u32,
-        /// Another activity log was asked for than it has.
+        /// Whether the requested activity log striping differs from the existing one.
         is_striped: bool,
     },
-    /// Something is there.
+    /// The device is not blank, and `force` was not given.
     #[error("{path}: found {found}; nothing was changed (--force overwrites it)", path = path.display())]
     Occupied {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// What.
+        /// What was found on the device.
         found: Found,
     },
-    /// Internal metadata would take the end of what is there; force does not help.
+    /// Internal metadata would overwrite the end of the device's contents. `force` does not override this.
     #[error(
         "{path}: found {name}{taken}; internal metadata would leave {usable} KiB and overwrite the rest; nothing \
          was changed",
@@ -147,44 +148,44 @@ pub enum OfflineError {
         usable = usable_bytes >> 10
     )]
     CutOff {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// What is there.
+        /// A description of the contents, such as a file system type.
         name: &'static str,
-        /// How far it reaches.
+        /// How far the contents extend.
         extent: Extent,
-        /// Where the data would end.
+        /// The size of the data area that the metadata would leave.
         usable_bytes: u64,
     },
-    /// A device of its own for metadata is in use for something else; force does not help.
+    /// The external metadata device is used for something else. `force` does not override this.
     #[error("{path}: found {name}, which metadata on this device would destroy; nothing was changed", path = path.display())]
     InTheWay {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// What is there.
+        /// A description of the contents, such as a file system type.
         name: &'static str,
     },
     /// The activity log has not been applied.
     #[error("{path}: the metadata is unclean; run apply-al first", path = path.display())]
     Unclean {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
     },
-    /// The text is no dump.
+    /// The text is not a valid metadata dump.
     #[error(transparent)]
     Dump(#[from] DumpError),
-    /// The line is no line of generation ids.
+    /// The line is not a valid list of generation ids.
     #[error(transparent)]
     Line(#[from] GenerationLineError),
-    /// The activity log is of no use.
+    /// The activity log is unusable, and cannot be applied.
     #[error("{path}: {reason}", path = path.display())]
     Apply {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// Why.
+        /// Why the activity log cannot be applied.
         reason: ApplyError,
     },
-    /// Metadata where the disk once ended, and metadata at its end.
+    /// The disk has metadata both at its previous end and at its current end.
     #[error(
         "{path}: found metadata both at the disk's previous end ({known} bytes) and at its current end: another \
          tool moved it, or one belongs to another disk; nothing was changed (--forget uses the one at the current \
@@ -192,9 +193,9 @@ pub enum OfflineError {
         path = path.display()
     )]
     TwoPlaces {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// Bytes that the disk had.
+        /// The previous size of the disk, in bytes.
         known: u64,
     },
     /// The new metadata would overlap the old one.
@@ -205,25 +206,25 @@ pub enum OfflineError {
         path = path.display()
     )]
     TooNear {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
-        /// Bytes that it had.
+        /// The previous size of the disk, in bytes.
         old: u64,
-        /// Bytes that it has.
+        /// The current size of the disk, in bytes.
         new: u64,
     },
-    /// Where the metadata goes cannot be kept outside the disk.
+    /// The state file that records the metadata's location cannot be written.
     #[error("{path}: cannot be written: {source}; without it a crash would lose the metadata", path = path.display())]
     Keep {
-        /// The file.
+        /// The path of the state file.
         path: PathBuf,
-        /// Why not.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// There is nothing that could become outdated.
+    /// The data is Inconsistent, so it cannot be marked Outdated.
     #[error("{path}: the data is Inconsistent", path = path.display())]
     Inconsistent {
-        /// Which device.
+        /// The path of the device.
         path: PathBuf,
     },
 }
@@ -244,7 +245,7 @@ fn why_not(max_peers: u32, is_striped: bool) -> &'static str {
 }
 
 impl OfflineError {
-    /// What the command exits with, as `drbdmeta`.
+    /// The command's exit code, the same as `drbdmeta`'s.
     #[must_use]
     pub const fn exit_code(&self) -> i32 {
         match self {
@@ -262,10 +263,11 @@ impl OfflineError {
 const CREATED: &str =
     "initializing activity log\nWriting meta data...\nNew drbd meta data block successfully created.\n";
 
-/// `create-md`: metadata that says "data unrelated to anything", or what is there in the other version.
+/// `create-md`: writes fresh metadata with no data generation, or converts existing metadata of the other version.
 ///
 /// # Errors
-/// Something is there and `force` was not given or would not spare it, or it does not fit.
+/// The device is not blank and `force` was not given, its contents would be destroyed even with `force`, or the
+/// metadata does not fit.
 pub fn create_md(place: &MetadataPlace, new: &NewMetadata) -> Result<Said, OfflineError> {
     create_or_convert(place, new).map_err(|error| match &error {
         // Existing metadata is reported first, with its own exit code: it remains when the file's other user has gone.
@@ -282,7 +284,7 @@ fn create_or_convert(place: &MetadataPlace, new: &NewMetadata) -> Result<Said, O
     on_device(place, false, async |device| {
         let found = match device.find_metadata().await {
             Ok(found) => found,
-            // What cannot be read can be overwritten.
+            // With `force`, unreadable areas may be overwritten.
             Err(_) if new.force => None,
             Err(error) => return Err(error),
         };
@@ -308,7 +310,8 @@ async fn create(device: &Device, format: Format, new: &NewMetadata) -> Result<Sa
     Ok(CREATED.to_owned().into())
 }
 
-/// Both versions with one peer have log and bitmap at the same place, so that only the superblock changes.
+/// Converts metadata between v08 and v09. With one peer, both have the activity log and bitmap at the same offsets, so
+/// only the superblock changes.
 async fn convert(
     device: &Device,
     mut superblock: Superblock,
@@ -339,10 +342,10 @@ async fn convert(
     Ok(Said { text, remarks })
 }
 
-/// `dump-md`: the metadata as text.
+/// `dump-md`: returns the metadata as text.
 ///
 /// # Errors
-/// There is none, or it is unclean and `force` was not given; the text of unclean metadata cannot be restored.
+/// There is no metadata, or it is unclean and `force` was not given. A dump of unclean metadata cannot be restored.
 pub fn dump_md(place: &MetadataPlace, force: bool) -> Result<String, OfflineError> {
     on_device(place, true, async |device| {
         let (superblock, layout) = device.read_superblock().await?;
@@ -357,10 +360,10 @@ pub fn dump_md(place: &MetadataPlace, force: bool) -> Result<String, OfflineErro
     })
 }
 
-/// `restore-md`: metadata from the text of a dump. The activity log is made empty.
+/// `restore-md`: writes metadata from the text of a dump, with an empty activity log.
 ///
 /// # Errors
-/// The text is no dump, something is there and `force` was not given, or it does not fit.
+/// The text is not a valid dump, the device is not blank and `force` was not given, or the metadata does not fit.
 pub fn restore_md(place: &MetadataPlace, text: &str, force: bool) -> Result<Said, OfflineError> {
     let dump = dump::parse(text)?;
     on_device(place, false, async |device| {
@@ -380,10 +383,10 @@ pub fn restore_md(place: &MetadataPlace, text: &str, force: bool) -> Result<Said
     })
 }
 
-/// `wipe-md`: as if there had never been any.
+/// `wipe-md`: erases the superblock, so that the device has no metadata.
 ///
 /// # Errors
-/// There is none.
+/// There is no metadata.
 pub fn wipe_md(place: &MetadataPlace) -> Result<String, OfflineError> {
     on_device(place, false, async |device| {
         let (_, layout) = device.read_superblock().await?;
@@ -414,10 +417,10 @@ pub fn show_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineErro
     })
 }
 
-/// `set-gi`: other generation ids; an empty field stays as it is.
+/// `set-gi`: sets the generation ids from `line`. An empty field keeps its current value.
 ///
 /// # Errors
-/// There is no metadata, or the line is none.
+/// There is no metadata, or the line is invalid.
 pub fn set_gi(place: &MetadataPlace, peer: usize, line: &str) -> Result<String, OfflineError> {
     change(place, |superblock, _| {
         let peer = peer_entry(superblock, peer);
@@ -427,10 +430,10 @@ pub fn set_gi(place: &MetadataPlace, peer: usize, line: &str) -> Result<String, 
     })
 }
 
-/// `outdate`: the data is older than another copy.
+/// `outdate`: marks the data as Outdated, meaning that another copy is newer.
 ///
 /// # Errors
-/// There is no metadata, or the data is Inconsistent anyway.
+/// There is no metadata, or the data is Inconsistent.
 pub fn outdate(place: &MetadataPlace) -> Result<String, OfflineError> {
     change(place, |superblock, path| {
         if !superblock.flags.contains(DeviceFlags::CONSISTENT) {
@@ -441,10 +444,10 @@ pub fn outdate(place: &MetadataPlace) -> Result<String, OfflineError> {
     })
 }
 
-/// `apply-al`: marks in the bitmap what the activity log says may differ, and empties the log.
+/// `apply-al`: marks the activity log's extents as out of sync in the bitmap, and empties the log.
 ///
 /// # Errors
-/// There is no metadata, or a Primary's log is of no use.
+/// There is no metadata, or a Primary's activity log is unusable.
 pub fn apply_al_md(place: &MetadataPlace) -> Result<Said, OfflineError> {
     on_device(place, false, async |device| {
         let (mut superblock, layout) = device.read_superblock().await?;
@@ -452,8 +455,8 @@ pub fn apply_al_md(place: &MetadataPlace) -> Result<Said, OfflineError> {
         let blocks = device.read_log(&layout).await?;
         let ring: Vec<&[u8]> = blocks.iter().map(|block| &block[..]).collect();
         let mut words = device.read_bitmap(&superblock, &layout).await?;
-        // What is called clean may have a log that is not empty all the same: a copy that was restored over it, a kernel
-        // that trusts the log and not the flag.
+        // Metadata flagged as clean may still have a non-empty log: a copy may have been restored over it, or a kernel
+        // may trust the log and not the flag.
         let applied = apply_al(&mut superblock, &layout, &ring, &mut words, Unusable::Refuse)
             .map_err(|reason| OfflineError::Apply { path: device.path(), reason })?;
         if !was_clean || applied.log_is_dirty || superblock != was {
@@ -484,7 +487,7 @@ pub(crate) fn peer_entry(superblock: &Superblock, peer: usize) -> usize {
     superblock.peers.iter().position(|entry| entry.bitmap_index.is_some()).unwrap_or(peer)
 }
 
-/// Changes the superblock alone.
+/// Reads the superblock, modifies it with `act` and writes it back. The rest of the metadata is unchanged.
 fn change(
     place: &MetadataPlace,
     act: impl FnOnce(&mut Superblock, &Path) -> Result<String, OfflineError>,
@@ -497,7 +500,7 @@ fn change(
     })
 }
 
-/// Opens, locks, acts.
+/// Opens and locks the metadata device, and runs `act` on it.
 fn on_device<T>(
     place: &MetadataPlace,
     read_only: bool,
@@ -507,7 +510,7 @@ fn on_device<T>(
     bulk::run(act(&device))?
 }
 
-/// Computes a layout with the device's name in the error.
+/// Computes a metadata layout, and adds the device's path to any error.
 fn layout_on(
     path: &Path,
     placement: Placement,

@@ -1,28 +1,28 @@
-//! Bytes that wait to be sent on one socket, in order.
+//! The ordered queue of bytes to send on one socket.
 //!
-//! Short things (reply headers) are gathered in one buffer; long ones stay where they are. Everything that is ready when
-//! the loop goes to sleep leaves in one send.
+//! Short items, such as reply headers, are collected in one buffer. Long ones are queued by reference. Everything that
+//! is ready when the loop goes to sleep is sent in one call.
 //!
-//! Invariant: one batch is being sent at a time; bytes count as sent when the transport has taken all of the batch.
+//! Invariant: one batch is in flight at a time. Bytes count as sent once the transport has accepted the whole batch.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// Most bytes in one send. A larger one would tell later how far the peer has come, which is how a peer that takes
-/// nothing any more is noticed.
+/// The maximum number of bytes in one send. Larger sends would report progress later, and progress is how a peer that
+/// has stopped reading is detected.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Most pieces in one send; what one system call takes.
+/// The maximum number of pieces in one send, which is the limit of one system call.
 const BATCH_PIECES_MAX: usize = 1024;
 
-/// Room for the header of any reply or packet, and for so many of them that few have to allocate.
+/// The room needed for the header of any reply or packet. `TAIL_BYTES` holds enough headers to make allocations rare.
 const SHORT_BYTES: usize = 64;
 const TAIL_BYTES: usize = 4 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Short things behind everything in `queue`.
+    /// The buffer for short items, which follow everything in `queue`.
     tail: BytesMut,
     queue: VecDeque<Bytes>,
     /// Bytes in `queue`.
@@ -33,7 +33,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Where to append something short.
+    /// Returns the buffer to which short items are appended.
     pub(super) fn tail(&mut self) -> &mut BytesMut {
         if self.tail.capacity() - self.tail.len() < SHORT_BYTES {
             self.tail.reserve(TAIL_BYTES);
@@ -41,7 +41,7 @@ impl Outbox {
         &mut self.tail
     }
 
-    /// Appends something by reference.
+    /// Appends bytes to the queue without copying them.
     pub(super) fn push(&mut self, bytes: Bytes) {
         self.seal();
         if !bytes.is_empty() {
@@ -50,12 +50,12 @@ impl Outbox {
         }
     }
 
-    /// Bytes that the transport has not taken.
+    /// Returns the number of bytes that the transport has not accepted yet.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.tail.len() + self.queued_bytes + self.batch_bytes
     }
 
-    /// Bytes that will have left in all when those have.
+    /// Returns the total number of bytes ever queued: those sent plus those waiting.
     pub(super) fn total(&self) -> u64 {
         self.sent_total + self.waiting_bytes() as u64
     }
@@ -64,7 +64,7 @@ impl Outbox {
         self.waiting_bytes() == 0
     }
 
-    /// The next bytes to send, if there are any and none are being sent.
+    /// Returns the next batch to send, or `None` if nothing is waiting or a batch is in flight.
     pub(super) fn take_batch(&mut self) -> Option<Vec<Bytes>> {
         if self.batch_bytes > 0 {
             return None;
@@ -76,7 +76,8 @@ impl Outbox {
             && self.batch_bytes < BATCH_BYTES_MAX
         {
             let room = BATCH_BYTES_MAX - self.batch_bytes;
-            // What a header has pushed over the edge is not worth a send of its own.
+            // Do not split a piece that exceeds the limit by only a header's length; the rest is not worth a separate
+            // send.
             let part = if piece.len() > room + SHORT_BYTES { piece.split_to(room) } else { self.queue.pop_front()? };
             self.batch_bytes += part.len();
             self.queued_bytes -= part.len();
@@ -85,14 +86,14 @@ impl Outbox {
         (!batch.is_empty()).then_some(batch)
     }
 
-    /// The batch has left; how many bytes have left in all.
+    /// Marks the batch in flight as sent. Returns the total number of bytes sent.
     pub(super) fn on_sent(&mut self) -> u64 {
         self.sent_total += self.batch_bytes as u64;
         self.batch_bytes = 0;
         self.sent_total
     }
 
-    /// Forgets what waits (nobody will take it).
+    /// Discards the queued bytes, because they can no longer be delivered.
     pub(super) fn clear(&mut self) {
         *self = Self { batch_bytes: self.batch_bytes, sent_total: self.sent_total, ..Self::default() };
     }

@@ -1,4 +1,4 @@
-//! Jobs on a real file, more of them than there are places.
+//! Tests of disk jobs on a real file, including more jobs than fit into the ring.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::engine::specification::BackingPaths;
 const DISK_BYTES: u64 = 1 << 20;
 const FLUSH: DiskOperation = DiskOperation::Flush { area: Area::Data };
 
-/// Of ones, in that block.
+/// Returns a write that fills 4 KiB block number `block` with ones.
 fn write(block: u64, preflush: bool, fua: bool) -> DiskOperation {
     DiskOperation::Write { area: Area::Data, offset: block * 4096, payload: vec![1; 4096].into(), preflush, fua }
 }
@@ -18,7 +18,7 @@ fn refusal() -> RingError {
     RingError::System { operation: "it", source: std::io::ErrorKind::StorageFull.into() }
 }
 
-/// A disk of one volume, its ring, and what has been heard of it.
+/// The test fixture: one volume's disk, its ring, and the events produced so far.
 struct Bench {
     directory: tempfile::TempDir,
     ring: Ring,
@@ -53,7 +53,7 @@ impl Bench {
         self.disks.pump(&mut self.ring, &mut self.events);
     }
 
-    /// All steps that are with the ring end, and nobody hears of it yet. In the order of their jobs.
+    /// Waits for all steps in the ring, and returns their completions in job order without handling them.
     fn reap(&mut self) -> Vec<(u64, Completion)> {
         let mut completions = Vec::new();
         while !self.ring.is_empty() {
@@ -75,14 +75,14 @@ impl Bench {
         self.disks.pump(&mut self.ring, &mut self.events);
     }
 
-    /// All steps in flight end, that of the first job badly.
+    /// Completes all steps in flight, and fails the first job's step with `error`.
     fn fail_first(&mut self, error: RingError) {
         let mut steps = self.reap();
         steps[0].1.result = Err(error);
         self.tell(steps);
     }
 
-    /// The tickets of what has succeeded since this was last asked.
+    /// Returns the tickets of the operations that have succeeded since the last call.
     fn succeeded(&mut self) -> BTreeSet<u64> {
         let tickets = self.events.drain(..).filter_map(|event| match event {
             Event::Disk { ticket, result } => result.is_ok().then_some(ticket.0),
@@ -91,7 +91,7 @@ impl Bench {
         tickets.collect()
     }
 
-    /// Goes round until nothing is left to do; the tickets of what succeeded.
+    /// Runs until the disks are idle. Returns the tickets of the operations that succeeded.
     fn finish(&mut self) -> BTreeSet<u64> {
         while !self.disks.is_idle() {
             assert!(self.disks.jobs.len() <= JOBS_MAX);
@@ -111,7 +111,7 @@ fn those_who_come_during_a_sync_share_the_next() {
     let syncs = |(_, step): &&(u64, Completion)| {
         matches!(step.operation, Operation::Fsync { .. } | Operation::WriteAt { durable: true, .. })
     };
-    // The last write is heard of when the second sync has begun.
+    // The last write's completion is handled only after the second sync has started.
     for ended in [vec![0], vec![1, 2], vec![3]] {
         let steps = bench.reap();
         assert_eq!(steps.iter().filter(syncs).count(), 1);

@@ -1,7 +1,7 @@
-//! `check-resize`: internal metadata of a disk that has grown while nobody had it attached goes to the new end.
+//! `check-resize`: moves the internal metadata to the new end of a disk that has grown while detached.
 //!
-//! The same steps in the same order as a running resource takes (`replica::metadata_move`, where they are explained), so a crash
-//! in between is found and finished by either.
+//! It takes the same steps in the same order as a running resource (explained in `replica::metadata_move`). So either
+//! one can detect and finish a move that a crash interrupted.
 
 use std::path::Path;
 
@@ -13,11 +13,11 @@ use crate::metadata::superblock::Superblock;
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::RememberedSizes;
 
-/// Moves what has to be moved. What is kept of the volume with this minor says where the metadata was; with `forget` the end of
-/// the disk counts, whatever that says.
+/// Moves internal metadata to the end of the disk if necessary. The state file for `minor` records its previous
+/// location. With `forget`, that file is ignored, and the metadata must be at the current end.
 ///
 /// # Errors
-/// There is no metadata, in more than one place, or it has no room at the end.
+/// There is no metadata, there is metadata in two places, or there is no room for it at the end.
 pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget: bool) -> Result<Said, OfflineError> {
     let kept = &remembered::file(state_dir, minor);
     if place.placement != Placement::Internal {
@@ -54,7 +54,7 @@ pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget:
         match (at_end, older) {
             (Ok(_), Some((known, _))) if !is_moving => Err(OfflineError::TwoPlaces { path: device.path(), known }),
             (Ok((superblock, layout)), older) => {
-                // A move came so far that only its traces are left.
+                // An interrupted move was nearly complete, so only the old superblock remains to be removed.
                 if let Some((_, (_, old))) = older
                     && old.superblock >= superblock.effective_size_sectors * SECTOR_BYTES
                 {

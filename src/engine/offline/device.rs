@@ -1,4 +1,4 @@
-//! A device that holds metadata, and the order in which its parts are read and written.
+//! Offline access to a metadata device, including the order in which the metadata's parts are read and written.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -25,28 +25,28 @@ use crate::model::units::SECTOR_BYTES;
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
 
-/// How much of the end of a device is looked at: copies of partition tables lie there.
+/// The number of bytes probed at the end of a device, where backup partition tables are stored.
 const TAIL_BYTES: u64 = 64 << 10;
 
-/// How much of a file is read in search of data that nobody recognises, besides where the metadata goes. Holes are free; a
-/// file that is larger and holds nothing but written zeroes is taken as blank.
+/// The most that is read of a file, outside the metadata area, when searching for unrecognized data. Holes do not
+/// count. A file with more written zeroes than this is considered blank.
 const SEARCH_BYTES_MAX: u64 = 1 << 30;
 
-/// How long a device that is in use is waited for: a daemon that was killed holds it until its last write is done.
+/// The timeout for a device that is in use. A killed daemon holds it until its last write completes.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What stands where metadata should go.
+/// The existing contents that prevent creating metadata on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// DRBD's metadata of that format.
     Metadata(Format),
-    /// DRBD's metadata of a version that cannot be read here.
+    /// DRBD metadata of an unsupported version.
     ForeignMetadata,
-    /// Something else.
+    /// Other data, with a description of its type.
     Data(&'static str),
-    /// Something where nothing has a signature, from this byte on.
+    /// Non-zero data outside the places probed for signatures: its description and byte offset.
     DataAt(&'static str, u64),
-    /// Nothing could be read.
+    /// The device could not be read.
     Unknown,
 }
 
@@ -62,13 +62,13 @@ impl fmt::Display for Found {
     }
 }
 
-/// Metadata where metadata should be.
+/// The metadata found at the expected location on a device.
 pub(super) enum Existing {
-    /// It is what this device demands.
+    /// Valid metadata that matches this device.
     Sound(Box<Superblock>, Layout),
-    /// It has the magic of a version, and contradicts itself or the device.
+    /// Metadata with a known magic number that is inconsistent with itself or with the device.
     Torn(Format),
-    /// It is of a version that cannot be read here.
+    /// Metadata of an unsupported version.
     Foreign,
 }
 
@@ -86,7 +86,7 @@ impl Existing {
     }
 }
 
-/// What is on a device, as far as it could be read.
+/// The result of probing a device's contents, with the first read error, if any.
 struct Looked {
     existing: Option<Existing>,
     contents: Contents,
@@ -132,21 +132,21 @@ impl Device {
         OfflineError::NoMetadata { path: self.path(), reason }
     }
 
-    /// Refuses what [`Device::read_superblock`] would refuse, before it is written.
+    /// Checks, before a superblock is written, that [`Device::read_superblock`] would accept it.
     pub(super) fn check_sound(&self, superblock: &Superblock) -> Result<(), OfflineError> {
         let judged = UnverifiedSuperblock::decode(&superblock.encode())
             .and_then(|unverified| unverified.judge(self.placement, self.file.size()));
         judged.map(|_| ()).map_err(|reason| OfflineError::Unusable { path: self.path(), reason })
     }
 
-    /// The superblock, judged.
+    /// Reads and validates the superblock, and returns it with its layout.
     pub(super) async fn read_superblock(&self) -> Result<(Superblock, Layout), OfflineError> {
         let block = self.superblock_block().await?;
         let unverified = UnverifiedSuperblock::decode(&block).map_err(|reason| self.no_metadata(reason))?;
         unverified.judge(self.placement, self.file.size()).map_err(|reason| self.no_metadata(reason))
     }
 
-    /// The same of a device that ends after so many bytes.
+    /// Reads and validates the superblock as if the device were `bytes` bytes long.
     pub(super) async fn read_superblock_at(&self, bytes: u64) -> Result<(Superblock, Layout), OfflineError> {
         let Some(offset) = superblock_offset(self.placement, bytes) else {
             return Err(self.no_metadata(SuperblockError::Length { found: 0 }));
@@ -156,12 +156,12 @@ impl Device {
         unverified.judge(self.placement, bytes).map_err(|reason| self.no_metadata(reason))
     }
 
-    /// Bytes of the device.
+    /// Returns the size of the device in bytes.
     pub(super) fn size(&self) -> u64 {
         self.file.size()
     }
 
-    /// What metadata there is, sound or not.
+    /// Returns the existing metadata, valid or not, or `None` if there is none.
     pub(super) async fn find_metadata(&self) -> Result<Option<Existing>, OfflineError> {
         if superblock_offset(self.placement, self.file.size()).is_none() {
             return Ok(None);
@@ -197,7 +197,7 @@ impl Device {
         Ok(block)
     }
 
-    /// The meaningful part of the bitmap, one run of words a slot.
+    /// Reads the part of the bitmap that covers the volume, as one vector of words per slot.
     pub(super) async fn read_bitmap(
         &self,
         superblock: &Superblock,
@@ -221,7 +221,7 @@ impl Device {
         Ok(slots)
     }
 
-    /// The blocks of the activity log, in ring order.
+    /// Reads the blocks of the activity log, in ring order.
     pub(super) async fn read_log(&self, layout: &Layout) -> Result<Vec<AlignedBuffer>, OfflineError> {
         let mut blocks = Vec::new();
         for number in 0..layout.striping.ring_blocks() {
@@ -231,9 +231,11 @@ impl Device {
         Ok(blocks)
     }
 
-    /// Refuses unless everything that will be written, and the places where others keep what names them, are blank; of a
-    /// file also the rest. Force allows more, but not to cut off what says that it reaches into the metadata's place, nor
-    /// to put metadata on a device of its own over what has that device already.
+    /// Checks that metadata can be written without destroying data. The metadata area and the usual signature locations
+    /// must be blank, and for a file so must the rest.
+    ///
+    /// `force` skips these checks, with two exceptions: contents that extend into the internal metadata area, and
+    /// contents that occupy an external metadata device.
     pub(super) async fn check_free(&self, layout: &Layout, force: bool) -> Result<(), OfflineError> {
         let occupied = |found| Err(OfflineError::Occupied { path: self.path(), found });
         let Looked { existing, contents, unreadable } = self.look(layout).await;
@@ -243,7 +245,7 @@ impl Device {
         if let Contents::Data(finding) = contents {
             self.check_spared(layout, finding)?;
         }
-        // What cannot be read can be overwritten.
+        // With `force`, unreadable areas may be overwritten.
         if force {
             return Ok(());
         }
@@ -259,7 +261,7 @@ impl Device {
         }
     }
 
-    /// The metadata that is there already, and what the device holds where things have signatures.
+    /// Probes the device for existing metadata, and for signatures at its start and end.
     async fn look(&self, layout: &Layout) -> Looked {
         let mut unreadable = None;
         let mut note = |error| {
@@ -270,7 +272,7 @@ impl Device {
             None
         });
         let whole = self.file.size() / BLOCK * BLOCK;
-        // A shared device begins with somebody else's slot, and ends with one.
+        // The start and end of a shared device belong to other volumes' slots.
         let is_shared = matches!(layout.placement, Placement::Indexed(1..));
         let own_start = if is_shared { layout.superblock } else { 0 };
         let tail_start = if is_shared { whole } else { whole.saturating_sub(TAIL_BYTES) };
@@ -287,7 +289,7 @@ impl Device {
         let mut contents = probe(&pieces[0], &[&pieces[1]]);
         if is_shared {
             match self.read(0..whole.min(HEAD_BYTES as u64)).await {
-                // Whoever has the whole device has this slot, too.
+                // Contents that own the whole device also cover this slot.
                 Ok(head) => contents = owner(&head).map_or(contents, Contents::Data),
                 Err(error) => note(error),
             }
@@ -295,7 +297,7 @@ impl Device {
         Looked { existing, contents, unreadable }
     }
 
-    /// The first byte that is not zero, and what it seems to be: where metadata would go, and anywhere else in a file.
+    /// Finds the first non-zero byte in the metadata area, or anywhere in a file. Returns a description and its offset.
     async fn first_data(&self, layout: &Layout) -> Result<Option<(&'static str, u64)>, OfflineError> {
         let log_end = layout.activity_log + u64::from(layout.striping.ring_blocks()) * BLOCK;
         let area = match layout.placement {
@@ -337,7 +339,7 @@ impl Device {
         Ok(None)
     }
 
-    /// Refuses what would damage the contents without a way back.
+    /// Fails if metadata with this layout would irreversibly damage the detected contents.
     fn check_spared(&self, layout: &Layout, Finding { name, extent }: Finding) -> Result<(), OfflineError> {
         let usable_bytes = layout.usable_sectors * SECTOR_BYTES;
         let is_spared = match (self.placement, extent) {
@@ -353,7 +355,7 @@ impl Device {
         }
     }
 
-    /// Writes everything anew. `slots` may be empty: no bit is set.
+    /// Writes complete new metadata. If `slots` is empty, the bitmap is all zeroes.
     pub(super) async fn write_all(
         &self,
         layout: &Layout,
@@ -373,7 +375,8 @@ impl Device {
         self.write_superblock(layout, superblock).await
     }
 
-    /// Writes what applying the log has changed: bitmap, log, superblock, each durable before the next.
+    /// Writes the result of applying the activity log: the bitmap, the log, then the superblock, each durable before
+    /// the next.
     pub(super) async fn write_applied(
         &self,
         layout: &Layout,
@@ -436,7 +439,7 @@ impl Device {
         self.write_block(layout.superblock, block).await
     }
 
-    /// Makes the superblock's block blank, durably.
+    /// Durably overwrites the superblock with zeroes.
     pub(super) async fn remove_superblock(&self, layout: &Layout) -> Result<(), OfflineError> {
         self.write(layout.superblock, vec![0; METADATA_BLOCK_BYTES].into()).await?;
         Ok(bulk::sync(&self.file).await?)
@@ -455,14 +458,15 @@ impl Device {
     }
 }
 
-/// A superblock that nobody takes for one: all that its place needs, so that the write of the whole changes one sector.
+/// Encodes a superblock without its magic number, so it is not recognized as one. Once this is on disk, writing the
+/// real superblock changes only one sector.
 pub(super) fn unnamed(superblock: &Superblock) -> [u8; METADATA_BLOCK_BYTES] {
     let mut block = superblock.encode();
     block[MAGIC].fill(0);
     block
 }
 
-/// The first block of a piece that is not blank, and what it seems to be.
+/// Finds the first non-zero byte in a piece. Returns a description of its block, and its offset on the device.
 fn first_in(offset: u64, piece: &[u8]) -> Option<(&'static str, u64)> {
     let at = piece.iter().position(|byte| *byte != 0)?;
     let block = &piece[at / METADATA_BLOCK_BYTES * METADATA_BLOCK_BYTES..];

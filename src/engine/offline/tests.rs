@@ -1,4 +1,4 @@
-//! The verbs against files.
+//! Tests of the offline metadata commands on regular files.
 
 use std::io::{Seek, SeekFrom, Write};
 
@@ -57,7 +57,8 @@ fn what_is_there_is_overwritten_only_by_force() {
     assert_eq!((error.exit_code(), error.to_string().contains("XFS")), (40, true), "{error}");
 }
 
-/// An XFS superblock of 4 KiB blocks that take so many bytes, which is all that is looked at.
+/// Returns the start of an XFS superblock for a file system of `bytes` bytes with 4 KiB blocks. The probe reads no
+/// other fields.
 fn xfs_of(bytes: u64) -> Vec<u8> {
     [&b"XFSB"[..], &4096_u32.to_be_bytes(), &(bytes / 4096).to_be_bytes()].concat()
 }
@@ -93,7 +94,7 @@ fn a_file_system_is_spared_although_the_end_of_its_device_cannot_be_read() {
     poke(&place, 0, &xfs_of(DEVICE_BYTES));
     let device = Device::open(&place, false).unwrap();
     let layout = device.layout(Format::V09, 1, Striping::default(), 4096).unwrap();
-    // What is behind the end of a file cannot be read, as what a bad sector holds.
+    // Truncate the file, so that reads at its old end fail like a bad sector.
     std::fs::File::options().write(true).open(&place.path).unwrap().set_len(1 << 20).unwrap();
     let error = bulk::run(device.check_free(&layout, true)).unwrap().unwrap_err();
     assert!(matches!(error, OfflineError::CutOff { .. }), "{error}");
@@ -255,7 +256,7 @@ fn slots_of_a_shared_device_are_independent_of_each_other() {
         assert_eq!(create_md(place, &new(Format::V08, 1)).unwrap_err().exit_code(), 1);
         dump_md(place, false).unwrap();
     }
-    // A daemon runs on one slot: the other one is free all the same.
+    // While a daemon uses one slot, the other remains available.
     let claim = crate::io::block_file::Claim::Part { start: 0, bytes: 128 << 20 };
     let mode = crate::io::block_file::Mode { claim, ..Default::default() };
     let daemon = crate::io::block_file::BlockFile::open(&first.path, mode).unwrap();
@@ -268,7 +269,7 @@ fn slots_of_a_shared_device_are_independent_of_each_other() {
     let whole = MetadataPlace { placement: Placement::FlexibleExternal, ..first.clone() };
     assert_eq!(get_gi(&whole, 0).unwrap_err().exit_code(), 20);
     drop(daemon);
-    // Who has the whole device has slot 1, too.
+    // A file system on the whole device also covers slot 1.
     wipe_md(&first).unwrap();
     poke(&first, 0, &xfs_of(1 << 20));
     let error = create_md(&second, &new(Format::V08, 1)).unwrap_err();
