@@ -1,11 +1,12 @@
-//! The sockets between this node and its peers: dialling, sending, receiving, closing.
+//! The sockets between this node and its peers: connecting, sending, receiving and closing.
 //!
-//! Each own address has one listener (`peer_listener`). Who connects is told from its address alone: a connection that does not come from
-//! a peer's address is closed unheard. What the bytes mean, and which socket is which stream, the machine finds out.
+//! Each local address has one listener (`peer_listener`). An incoming connection is identified by its source address
+//! alone, and is closed unread if that is not a peer's. The replica interprets the bytes, and determines which socket
+//! carries which stream.
 //!
-//! Invariants: a socket's id is never used again; after the machine closed a socket it hears nothing of it any more; the
-//! end of a socket that the machine did not close is told exactly once; with TLS it hears of a socket only when the other end has
-//! shown a certificate for the peer's name.
+//! Invariants: socket ids are never reused. After the replica closes a socket, it receives no more events for it. If a
+//! socket ends for another reason, the replica is notified exactly once. With TLS, the replica learns of a socket only
+//! after the other end has presented a certificate for the peer's name.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -34,10 +35,10 @@ use crate::model::time::Instant;
 use crate::replica::action::Closing;
 use crate::replica::event::Event;
 
-/// Sockets at once. A connection has two; while connections cross or fail there are a few more for a moment.
+/// The maximum number of peer sockets. A connection has two, and briefly a few more when attempts cross or fail.
 const SOCKETS_MAX: usize = 64;
 
-/// How long a TLS handshake may take: as long as that of members.
+/// The timeout for a TLS handshake, the same as between cluster members.
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -45,7 +46,7 @@ pub(super) struct PeerLinks {
     pool: BufferPool,
     peers: Vec<PeerAddresses>,
     tls: Option<watch::Receiver<LinkTls>>,
-    /// How long a dial may take, per peer.
+    /// The connect timeout for each peer.
     dial_patience: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
     next_socket: u64,
@@ -53,11 +54,11 @@ pub(super) struct PeerLinks {
     sockets: BTreeMap<u64, Socket>,
     /// Why the last incoming connection was closed before the machine heard of it.
     rejection: Option<String>,
-    /// Empty, and kept to be used again.
+    /// An empty vector, kept to reuse its allocation.
     pieces: Vec<Bytes>,
 }
 
-/// A connection being made.
+/// An outgoing connection attempt in progress.
 #[derive(Debug)]
 struct Dial {
     peer: usize,
@@ -68,9 +69,9 @@ struct Dial {
 struct Socket {
     stream: Stream,
     is_throttled: bool,
-    /// The machine still wants to hear of it.
+    /// Whether the replica knows this socket and should receive its events.
     is_known: bool,
-    /// Until its TLS handshake is through.
+    /// The state of the peer's verification. `None` without TLS, or once the handshake is complete.
     unproven: Option<Unproven>,
 }
 
@@ -81,7 +82,7 @@ struct Unproven {
     until: Instant,
 }
 
-/// How a socket to a peer came about.
+/// Whether a socket was dialled or accepted, with the peer's index.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     Dialled(usize),
@@ -103,7 +104,7 @@ impl Origin {
 }
 
 impl PeerLinks {
-    /// Takes the own addresses; nobody can connect yet.
+    /// Binds the local addresses, but does not listen on them yet.
     pub(super) fn new(
         peers: &[PeerAddresses],
         tls: Option<watch::Receiver<LinkTls>>,
@@ -123,12 +124,13 @@ impl PeerLinks {
             rejection: None,
             pieces: Vec::new(),
         };
-        // The ring of a daemon that was killed holds its ports until its last operation is done.
+        // Wait for the ports, because a killed daemon's ring holds them until its last operation completes.
         links.take_addresses(peers, LOCK_PATIENCE)?;
         Ok(links)
     }
 
-    /// Between which addresses connections are made, and how, from the next one on. If one cannot be had, nothing changes.
+    /// Sets the addresses and socket options for future connections. If a local address cannot be bound, nothing
+    /// changes.
     pub(super) fn tune(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
         self.take_addresses(peers, Duration::ZERO)
     }
@@ -154,7 +156,7 @@ impl PeerLinks {
         Ok(())
     }
 
-    /// Lets peers connect to the addresses on which one is expected, and to no others.
+    /// Listens on the addresses where a peer is expected, and stops listening on the others.
     pub(super) fn listen(&mut self, is_expected: impl Fn(usize) -> bool, now: Instant, ring: &mut Ring) {
         let Self { listeners, peers, .. } = self;
         for listener in listeners.values_mut() {
@@ -238,7 +240,7 @@ impl PeerLinks {
         }
     }
 
-    /// Whether the machine has sockets, and all of them have TLS.
+    /// Whether the replica has at least one socket, and all of its sockets use TLS.
     pub(super) fn are_encrypted(&self) -> bool {
         self.sockets.values().filter(|socket| socket.is_known).map(|socket| socket.stream.tunnel().is_some()).min()
             == Some(true)
@@ -249,7 +251,7 @@ impl PeerLinks {
         self.next_socket
     }
 
-    /// Connects to a peer from our own address.
+    /// Starts connecting to a peer from the configured local address.
     pub(super) fn dial(&mut self, peer: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
         if let Err(reason) = self.try_dial(peer, ring) {
             events.push_back(Event::DialFailed { peer, reason });
@@ -304,7 +306,8 @@ impl PeerLinks {
         }
     }
 
-    /// Whether the machine may hear of this socket: events that were under way when it closed it must not reach it.
+    /// Whether the replica should receive events for this socket. Events still queued when it closed the socket must be
+    /// dropped.
     pub(super) fn is_known(&self, socket: SocketId) -> bool {
         self.sockets.get(&socket.0).is_some_and(|socket| socket.is_known)
     }
@@ -313,7 +316,8 @@ impl PeerLinks {
         self.sockets.get_mut(&socket.0).filter(|socket| socket.is_known && socket.stream.is_open())
     }
 
-    /// `take` gives a socket's stream what has come for it.
+    /// Handles a socket's completed receive. `take` feeds the received data to its stream. Returns `Ended` if the
+    /// socket has failed.
     pub(super) fn on_received(
         &mut self,
         id: u64,
@@ -347,7 +351,7 @@ impl PeerLinks {
         None
     }
 
-    /// A socket is broken: the machine is told after what came before.
+    /// Closes a failed socket, and notifies the replica after the socket's earlier events.
     pub(super) fn on_ended(&mut self, ended: Ended, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Some(socket) = self.sockets.get_mut(&ended.socket.0) else { return };
         if let Some(Unproven { origin, .. }) = socket.unproven.take() {
@@ -360,26 +364,28 @@ impl PeerLinks {
             ))));
             return socket.stream.end(now, Closing::Drained, ring);
         }
-        // Between open and ended the machine is told once; what it queued meanwhile goes nowhere.
+        // The replica is notified only once, on the transition from open. Anything that it queues afterwards is
+        // discarded.
         if socket.stream.is_open() && socket.is_known {
             events.push_back(Event::Closed { socket: ended.socket, reason: ended.reason });
         }
         socket.stream.end(now, Closing::AtOnce, ring);
     }
 
-    /// The machine has been told of the end: nothing more about this socket.
+    /// Suppresses further events for a socket, after the replica has been notified that it closed.
     pub(super) fn forget(&mut self, socket: SocketId) {
         if let Some(socket) = self.sockets.get_mut(&socket.0) {
             socket.is_known = false;
         }
     }
 
-    /// Whether `pump` would begin a send.
+    /// Whether `pump` would start a send.
     pub(super) fn has_unsent(&self) -> bool {
         self.sockets.values().any(|socket| socket.stream.has_unsent())
     }
 
-    /// Begins sends and receives, and drops what has ended. `is_awaited`: the machine has to hear at once of what has left.
+    /// Starts sends and receives, and removes finished sockets. `is_awaited` means that the replica needs each send
+    /// completion immediately.
     pub(super) fn pump(&mut self, now: Instant, is_awaited: bool, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let mut broken = Vec::new();
         for (id, socket) in &mut self.sockets {
@@ -394,7 +400,7 @@ impl PeerLinks {
         for ended in broken {
             self.on_ended(ended, now, ring, events);
         }
-        // A socket whose end the machine does not know yet is kept, so that it will be told.
+        // Keep a socket until the replica has been notified that it closed.
         self.sockets.retain(|_, socket| socket.is_known || !socket.stream.is_over());
     }
 
@@ -410,14 +416,14 @@ impl PeerLinks {
     }
 }
 
-/// A socket that broke.
+/// A socket that has failed, with the reason.
 #[derive(Debug)]
 pub(super) struct Ended {
     socket: SocketId,
     reason: String,
 }
 
-/// Whether an accepted connection comes from a host; a mapped address is the IPv4 address it maps.
+/// Whether two addresses are the same host. An IPv4-mapped address equals the IPv4 address that it maps.
 fn is_same_host(expected: IpAddr, actual: IpAddr) -> bool {
     expected.to_canonical() == actual.to_canonical()
 }

@@ -1,14 +1,14 @@
-//! One of our addresses, on which peers connect.
+//! The listener on one local replication address.
 //!
 //! ```text
-//!   closed ──wanted──► open, accepting one after another ──not wanted──► closed: who connects is refused
+//!   closed ──wanted──► open, accepting one at a time ──not wanted──► closed: connections are refused
 //! ```
 //!
-//! It is open while one of its peers is looked for, so that a peer of a resource that is StandAlone is refused at once, as
-//! by a node that is not there. The address is bound from the beginning, so that a resource whose address is in use does
-//! not come up.
+//! It listens only while a peer is expected, so a StandAlone resource refuses connections immediately, like a node
+//! whose daemon is not running. The address is bound from the start, so a resource whose address is in use fails to
+//! come up.
 //!
-//! Invariant: at most one accept, or one pause after an accept that failed, is in flight.
+//! Invariant: at most one accept, or one pause after a failed accept, is in flight.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -23,9 +23,9 @@ use crate::io::ring::{Completion, Outcome, Ring};
 use crate::io::tcp::{self, SocketError, StreamOptions};
 use crate::model::time::Instant;
 
-/// How often a port that is waited for is tried again.
+/// The retry interval while waiting to bind a port that is in use.
 const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a port is tried again that somebody took while we did not listen.
+/// The retry interval for a port that another process took while this listener was closed.
 const TAKEN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -34,16 +34,17 @@ pub(super) struct PeerListener {
     tag: Tag,
     socket: Descriptor,
     is_open: bool,
-    /// An accept or a pause is in flight.
+    /// Whether an accept, or the pause after a failed one, is in flight.
     is_waiting: bool,
-    /// When to try again to open.
+    /// The time of the next attempt to listen, after a failed one.
     retry_at: Option<Instant>,
     /// Why the last attempt to open failed.
     failure: Option<String>,
 }
 
 impl PeerListener {
-    /// Takes the peer's own address, and does not listen yet. A port that is in use holds the thread up for `patience`.
+    /// Binds the local address for this peer, without listening yet. If the port is in use, it blocks the thread for up
+    /// to `patience`.
     pub(super) fn new(peer: &PeerAddresses, number: u64, patience: Duration) -> Result<Self, SocketError> {
         let socket = listen(peer, patience)?;
         tcp::stop_listening(&socket)?;
@@ -58,14 +59,14 @@ impl PeerListener {
         })
     }
 
-    /// Connections inherit their buffers from it.
+    /// Sets the listener's buffer sizes, which accepted connections inherit.
     pub(super) fn tune(&self, stream: &StreamOptions) {
         if let Err(error) = tcp::set_buffers(&self.socket, stream) {
             tracing::warn!(address = %self.address, %error, "cannot set the listener's buffer sizes");
         }
     }
 
-    /// Opens or closes it. Cheap when nothing changes.
+    /// Starts or stops listening according to `is_wanted`. This is cheap if nothing changes.
     pub(super) fn set(&mut self, is_wanted: bool, now: Instant, ring: &mut Ring) {
         match (is_wanted, self.is_open) {
             (true, false) if self.retry_at.is_none_or(|at| at <= now) => self.open(now, ring),
@@ -85,7 +86,7 @@ impl PeerListener {
                 self.accept(false, ring);
             }
             Err(error) => {
-                // We can still dial; that is all that a peer sees of this, so it is worth a line.
+                // Outgoing connections still work, so a peer may not notice this. Log it once.
                 if self.retry_at.is_none() {
                     tracing::warn!(%error, "cannot listen for peers; retrying");
                 }
@@ -95,7 +96,7 @@ impl PeerListener {
         }
     }
 
-    /// An accept that is in flight ends with it.
+    /// Stops listening, which also ends an accept in flight.
     pub(super) fn close(&mut self) {
         if self.is_open
             && let Err(error) = tcp::stop_listening(&self.socket)
@@ -110,19 +111,19 @@ impl PeerListener {
         self.retry_at.and(self.failure.as_deref())
     }
 
-    /// When `set` must be called at the latest.
+    /// Returns the time by which `set` must be called again.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.retry_at
     }
 
     fn accept(&mut self, is_late: bool, ring: &mut Ring) {
-        // What is in flight since before it was closed ends by itself.
+        // An accept from before the listener was closed completes by itself.
         if self.is_open && !self.is_waiting {
             self.is_waiting = stream::accept(&self.socket, is_late, self.tag, ring);
         }
     }
 
-    /// An accept or a pause has ended; a connection, if it brought one.
+    /// Handles the completion of an accept or a pause. Returns the accepted connection, if any.
     pub(super) fn on_accepted(&mut self, completion: Completion, ring: &mut Ring) -> Option<OwnedFd> {
         self.is_waiting = false;
         self.accept(completion.result.is_err(), ring);
@@ -138,7 +139,7 @@ impl PeerListener {
     }
 }
 
-/// Listens on the peer's own address, waiting for a port that is in use.
+/// Listens on the local address for this peer. Retries for up to `patience` while the port is in use.
 #[expect(clippy::disallowed_methods, reason = "a port cannot be waited for: it is tried again, before the loop begins")]
 fn listen(peer: &PeerAddresses, patience: Duration) -> Result<OwnedFd, SocketError> {
     let deadline = clock::now() + patience;

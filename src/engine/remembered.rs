@@ -1,16 +1,17 @@
-//! At which size of its disk each volume's internal metadata was written: a small file for each, in the state directory.
+//! Records the disk size at which each volume's internal metadata was written, in one small file per volume in the
+//! state directory.
 //!
-//! Internal metadata is at the end of its device. When the device has grown while nobody had it attached, the file says where
-//! the end was. It has the form, and the name, of the one that `drbdmeta` keeps for the same purpose: a line with bytes and the
-//! path of the disk. While metadata moves there are two lines, the new size first.
+//! Internal metadata is at the end of its device. If the device has grown while detached, this file says where the end
+//! was. It has the same name and format as `drbdmeta`'s file for this purpose: a line with the size in bytes and the
+//! disk's path. While metadata is being moved there are two lines, with the new size first.
 //!
 //! ```text
 //! /var/lib/shimai/drbd-minor-0.lkbd:     68719476736<tab>/dev/vg/data
 //! ```
 //!
-//! A file that speaks of another disk, or cannot be read, says nothing.
+//! A file that names another disk, or cannot be read, is ignored.
 //!
-//! Not here: what follows from a size (`replica::attach`, `replica::metadata_move`).
+//! `replica::attach` and `replica::metadata_move` act on the recorded sizes.
 
 use std::path::{Path, PathBuf};
 
@@ -22,13 +23,13 @@ use crate::io::files;
 use crate::model::ids::Ticket;
 use crate::replica::event::{DiskError, Event, RememberedSizes};
 
-/// Where it is kept for the volume with that minor.
+/// Returns the path of the size record for the volume with this minor.
 #[must_use]
 pub(super) fn file(state_dir: &Path, minor: u32) -> PathBuf {
     state_dir.join(format!("drbd-minor-{minor}.lkbd"))
 }
 
-/// What is kept of that disk.
+/// Reads the recorded sizes for `disk`. Returns `None` if there are none.
 #[must_use]
 pub(super) fn read(file: &Path, disk: &Path) -> Option<RememberedSizes> {
     let bytes = files::read(file.to_str()?).ok()?;
@@ -54,16 +55,16 @@ fn text(sizes: RememberedSizes, disk: &Path) -> String {
     lines.map(|bytes| format!("{bytes}\t{}\n", disk.display())).collect()
 }
 
-/// Keeps it, durably.
+/// Durably writes the size record.
 ///
 /// # Errors
-/// The file system's.
+/// The file cannot be written.
 pub(super) fn write(file: &Path, disk: &Path, sizes: RememberedSizes) -> std::io::Result<()> {
     files::replace(file, text(sizes, disk).as_bytes())
 }
 
-/// The same on a thread of its own, since the state directory may be on a disk that takes its time. What needs no thread, or
-/// finds none, has ended at once.
+/// Writes the size record on a helper thread, because the state directory may be slow. Returns the completion event
+/// directly if there is nothing to write or no thread can be started.
 pub(super) fn begin(
     spec: &ResourceSpec,
     post: &Post,

@@ -1,4 +1,4 @@
-//! One resource's thread: wait, handle, perform.
+//! The event loop of one resource: waits for I/O, passes events to the replica, and performs its actions.
 //!
 //! ```text
 //!   pump (sends, receives) ──► enter and wait ──► completions ──► events ──┐
@@ -6,12 +6,13 @@
 //!      └───────────────────────────────────────────────────────────────────┘ until no event is left
 //! ```
 //!
-//! Everything that a pass has made ready leaves in the one enter that waits for the next; only before copies to the page cache, which the
-//! thread does by itself, there is one more, for the peer. The clock is read after reaping and after those copies.
+//! All I/O that a pass prepares is submitted in the one ring enter that also waits for the next pass. The exception is
+//! an extra enter for the peer's packets before the thread copies to the page cache itself. The clock is read after
+//! reaping and after those copies.
 //!
-//! Invariants: an event is handled to its end before the next; a machine's `Action`s for one socket, and those for disks, are begun in order;
-//! the thread sleeps only when no event waits; completions are reaped between two pumps of a stream, or its next send would wait behind a
-//! quiet one.
+//! Invariants: each event is handled completely before the next. The replica's `Action`s for one socket, and those for
+//! disks, start in order. The thread sleeps only when no event is waiting. Completions are reaped between two pumps of
+//! a stream, or else its next send would wait behind a quiet send.
 
 mod checkpoints;
 mod differences;
@@ -66,26 +67,27 @@ use crate::replica::{Resource, TenureFacts};
 use crate::wire::packet::ReplicationProtocol;
 pub(crate) use observer::{Observation, Observe, ObservedVolume};
 
-/// Places in the ring's queue: what one pass usually begins. More waits in the ring's backlog.
+/// The size of the ring's submission queue, enough for a typical pass. Further operations wait in the ring's backlog.
 const RING_ENTRIES: u32 = 512;
 
-/// How often something is looked at that tells nobody when it is done.
+/// The polling interval for work that gives no completion notification.
 const HOUSEKEEPING: Duration = Duration::from_millis(20);
 
-/// How long memory that was needed once is kept for the next burst.
+/// How long unused pool memory is kept for the next burst.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How the thread ends, and whom to tell: whoever asks while it ends already waits for the same end.
+/// The phase of the thread's shutdown, with the callbacks to notify. A stop request during a shutdown joins the
+/// existing ones.
 enum Stopping {
-    /// Not at all.
+    /// No stop was requested.
     No,
-    /// Clients are leaving.
+    /// Waiting for the NBD clients to close.
     Clients(Vec<Answer>),
-    /// The machine goes down.
+    /// Waiting for the replica to complete `Down`.
     Machine(Vec<Answer>),
-    /// The last bytes leave.
+    /// Waiting for the peer sockets and disk I/O to drain.
     Sockets(Vec<Answer>),
-    /// Now.
+    /// The loop exits immediately.
     Now,
 }
 
@@ -97,21 +99,21 @@ pub(super) struct ResourceLoop {
     events: VecDeque<Event>,
     actions: Vec<Action>,
     answers: BTreeMap<CommandId, Answer>,
-    /// Settings that the machine has not taken yet.
+    /// The settings of `Adjust` commands that the replica has not accepted yet.
     adjusting: BTreeMap<CommandId, Settings>,
-    /// For each volume the attach for which a helper is opening its stores. It stays here until the helper is back, whoever
-    /// still waits for it: one helper at a time may hang in a disk that does not answer.
+    /// For each volume, the attach whose stores a helper thread is opening. The entry stays until the helper returns,
+    /// even if the attach was cancelled, so at most one helper can hang on a disk.
     opening: Vec<Option<CommandId>>,
-    /// For people who find no disk.
+    /// Why each diskless volume has no disk, for the status.
     reasons: DiskReasons,
     stopping: Stopping,
-    /// What the manager heard last.
+    /// The facts most recently reported to the cluster manager.
     pub(super) told_manager: Option<TenureFacts>,
-    /// For each volume whether it holds up the resyncs of others.
+    /// For each volume, whether it blocks other volumes' resyncs (`resync-after`).
     holds_up: Vec<bool>,
-    /// For each volume whether it is held up.
+    /// For each volume, whether another volume blocks its resync.
     held: Vec<bool>,
-    /// The ring waits for messages.
+    /// Whether a poll of the mailbox is in the ring.
     is_polling: bool,
     alarm: Alarm,
     pool: BufferPool,
@@ -119,24 +121,24 @@ pub(super) struct ResourceLoop {
     disks: LocalDisks,
     links: PeerLinks,
     nbd: NbdServer,
-    /// Of writes, and of reads.
+    /// The request statistics: index 0 for writes, 1 for reads.
     meters: [Meter; 2],
     handshakes: Handshakes,
     images: Option<Images>,
     /// The checkpoint whose images ended last, and why. A client that asks for them is told.
     ended_images: Option<(CheckpointId, String)>,
-    /// The last wait was shorter than `busy_poll`.
+    /// Whether the last wait was shorter than `busy_poll`.
     is_busy: bool,
     snapshots: SnapshotStore,
     generations: GenerationsFiles,
-    /// When the next snapshot may come to its age; `None`: there is none.
+    /// The time of the next check for expired undo snapshots. `None` if there are no snapshots.
     snapshot_expires_at: Option<Instant>,
-    /// Volumes of which the image that a snapshot keeps is exported.
+    /// The volumes whose undo snapshot is exported.
     undo_shown: BTreeSet<usize>,
     difference_watcher: Option<differences::Watcher>,
     size_watcher: Option<sizes::Watcher>,
     observer: Option<observer::Observer>,
-    // Dropped last: it waits for what is in flight.
+    // Dropped last, because dropping it waits for the I/O in flight.
     ring: Ring,
 }
 
@@ -199,7 +201,7 @@ impl ResourceLoop {
         self.ring.backend()
     }
 
-    /// Runs until somebody stops it.
+    /// Runs the event loop until a stop request has completed.
     pub(super) fn run(&mut self) -> Result<(), EngineError> {
         let mut completions = Vec::new();
         loop {
@@ -235,8 +237,8 @@ impl ResourceLoop {
         }
     }
 
-    /// All copies of a pass, one after the other: between the machine's steps each would find the processor's caches taken by the other.
-    /// The peer gets its part first, and does it meanwhile.
+    /// Performs all page cache copies of a pass in one batch, because interleaving them with the replica's steps would
+    /// thrash the CPU caches. The peer's packets are sent first, so that the peer works in parallel.
     fn copy(&mut self, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
         if self.links.has_unsent() {
             self.pump_links();
@@ -248,7 +250,8 @@ impl ResourceLoop {
         Ok(())
     }
 
-    /// Until something has happened, which becomes events. Where that has lately been soon, the thread may stay awake for it.
+    /// Waits up to `patience` for completions, and turns them into events. Busy-polls instead of sleeping if the last
+    /// wait was short.
     fn wait(&mut self, patience: Option<Duration>, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
         let awake_until = self.now + self.spec.busy_poll;
         loop {
@@ -267,7 +270,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Something has come for the stream whose receives have that tag.
+    /// Passes received data to the NBD client or peer socket that `tag` identifies.
     fn on_received(
         &mut self,
         tag: Tag,
@@ -320,7 +323,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Handles what has happened, and what follows from it, until nothing is left.
+    /// Parses client input and handles events, including those that they cause, until none are left.
     fn handle_events(&mut self) {
         loop {
             self.step_clients();
@@ -332,7 +335,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Tells other resources when what they wait for (`resync-after`) has begun or ended here.
+    /// Notifies the other resources when a volume here starts or stops blocking their resyncs (`resync-after`).
     fn tell_resync_order(&mut self) {
         for (index, told) in self.holds_up.iter_mut().enumerate() {
             let holds_up = self.resource.holds_up_resyncs(index);
@@ -350,7 +353,7 @@ impl ResourceLoop {
 
     fn answer_block_status(&mut self) {
         if self.with_exports(|nbd, exports, _, ring| nbd.answer_block_status(exports, ring)) {
-            // Its client may have had more to say than it could take.
+            // The reply may unblock buffered input from that client.
             self.handle_events();
         }
     }
@@ -389,7 +392,7 @@ impl ResourceLoop {
             }
             (Event::UndoRead { id, range, .. }, _) => self.meters[direction(*id)].begin(self.now, range.bytes()),
             (Event::Disk { ticket, result: Err(error) }, _) => {
-                // First, so that a sync that has failed takes along what they have held.
+                // End the images first, so that a failed sync also fails the writes that they were holding.
                 self.end_images(&error.to_string());
                 self.disks.on_failure_heard(*ticket);
                 self.fail_damaged_disks();
@@ -457,7 +460,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Begins all that has become ready, so that it leaves in one enter.
+    /// Queues all I/O that is ready, so that one ring enter submits it.
     fn pump(&mut self) {
         if self.resource.role() != Role::Primary && self.nbd.has_openers() {
             self.nbd.close_openers("the resource is no longer Primary here");
@@ -473,12 +476,12 @@ impl ResourceLoop {
     }
 
     fn pump_links(&mut self) {
-        // There a write is done when it has left.
+        // With protocol A, a write is complete once it has been sent.
         let is_awaited = self.spec.settings.peers.iter().any(|peer| peer.protocol == ReplicationProtocol::A);
         self.links.pump(self.now, is_awaited, &mut self.ring, &mut self.events);
     }
 
-    /// How long the thread may sleep; `None`: until something happens.
+    /// Returns the timeout for the next wait. `None` means to wait for the next completion.
     fn patience(&mut self) -> Option<Duration> {
         let trim = (self.pool.cached_bytes() > 0).then_some(self.trim_at);
         let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_PATIENCE);
@@ -493,7 +496,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Waits for messages, if the ring has room; else the next pass will.
+    /// Submits a poll of the mailbox. If the ring is full, the next pass tries again.
     fn poll_mailbox(&mut self) {
         if self.is_polling {
             return;
@@ -513,7 +516,8 @@ impl ResourceLoop {
         self.look_at_resync_order();
     }
 
-    /// Whatever came: a message about it may have found no room behind what came.
+    /// Applies changes in the `resync-after` state. It runs after any message, because the notification may have been
+    /// dropped by a full mailbox.
     fn look_at_resync_order(&mut self) {
         for (volume, held) in self.spec.resync_order.held(&self.spec.settings.name) {
             if self.held.get(volume).is_some_and(|told| *told != held) {
@@ -545,7 +549,7 @@ impl ResourceLoop {
             Control::StoreFinding { volume, finding } => self.on_store_finding(volume, finding),
             Control::StoreNotes(answer) => answer(self.store_notes()),
             Control::Opened { id, volume, opened } => self.on_opened(id, volume, opened),
-            // `on_mail` looks.
+            // `on_mail` checks the resync order after every batch of messages.
             Control::ResyncOrder => {}
             Control::Remembered { ticket, result } => {
                 self.events.push_back(Event::Disk { ticket, result: result.map(|()| Bytes::new()) });
@@ -583,7 +587,7 @@ impl ResourceLoop {
                 self.events.push_back(Event::CommandGivenUp(id));
             }
             Control::Status(answer) => {
-                // What was told before the question belongs into the answer.
+                // Handle queued events first, so that the status reflects all earlier messages.
                 self.handle_events();
                 answer(self.status());
             }
@@ -600,10 +604,10 @@ impl ResourceLoop {
     fn on_command(&mut self, id: CommandId, command: Command, answer: Answer) {
         match (&self.stopping, &command) {
             (Stopping::No, _) => {}
-            // The machine knows one asker of its going down, and that is us.
+            // The replica tracks only one `Down` command, which the loop itself has issued or will issue.
             (_, Command::Down) => return self.begin_stop(answer),
             (Stopping::Sockets(_) | Stopping::Now, _) => return answer(Err(stopped())),
-            // What holds up the end can be let go.
+            // Allow other commands, so that an operator can unblock the shutdown.
             (Stopping::Clients(_) | Stopping::Machine(_), _) => {}
         }
         if let Command::Detach { volume, .. } = &command
@@ -651,7 +655,7 @@ impl ResourceLoop {
             let Some(volume) = status.volumes.iter_mut().find(|volume| volume.number == settings.number.0) else {
                 continue;
             };
-            // The last name is the volume's own; the first volume also has the resource's.
+            // Use the first export name, which for the first volume is the resource's name.
             let Some((name, _)) = names.iter().find(|(_, volume)| *volume == index) else { continue };
             if matches!(volume.disk, DiskState::Diskless | DiskState::Failed) {
                 volume.reason = match self.opening[index] {
@@ -665,7 +669,7 @@ impl ResourceLoop {
     }
 }
 
-/// Attaching.
+/// Attaching disks.
 impl ResourceLoop {
     fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, answer: Answer) {
         let refuse = |code: ConfigurationRefusal, sentence: String| Refusal {
@@ -701,7 +705,7 @@ impl ResourceLoop {
                     ..opened
                 })
             });
-            // If the resource is gone meanwhile the message is dropped, and the stores with it.
+            // If the resource has stopped in the meantime, the message is dropped, which closes the stores.
             post.deliver(Control::Opened { id, volume, opened });
         });
         match helper {
@@ -716,7 +720,7 @@ impl ResourceLoop {
         }
     }
 
-    /// What stands in the way of another attach.
+    /// Returns the reason why another attach of this volume is not possible now, if there is one.
     fn has_disk_already(&self, volume: usize) -> Option<&'static str> {
         match self.opening[volume] {
             Some(id) if self.answers.contains_key(&id) => Some("is being opened for a pending attach"),
@@ -730,7 +734,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Lets go of a disk that is only being opened: its attach ends. False if there is none.
+    /// Cancels the volume's attach if its stores are still being opened. Returns false if there is no such attach.
     fn give_up_opening(&mut self, volume: usize) -> bool {
         let Some(id) = self.opening.get(volume).copied().flatten().filter(|id| self.answers.contains_key(id)) else {
             return false;
@@ -745,12 +749,12 @@ impl ResourceLoop {
         let is_wanted = self.answers.contains_key(&id) && matches!(self.stopping, Stopping::No);
         match opened {
             Err(refusal) => self.on_answer(id, Err(refusal)),
-            // Given up meanwhile: the stores are closed again.
+            // The attach was cancelled in the meantime, so close the stores again.
             Ok(_) if !is_wanted => drop(self.answers.remove(&id)),
             Ok(mut opened) => {
                 self.events.push_back(Event::CheckpointsFound { volume, kept: opened.checkpoints.take() });
                 if !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
-                    // A loop that waits for a disk cannot give it up.
+                    // The loop cannot enforce `disk-timeout` while it is blocked on the disk itself.
                     opened.inline = Punted::None;
                 }
                 self.on_stores_opened(volume, &mut opened);
@@ -763,7 +767,7 @@ impl ResourceLoop {
     }
 }
 
-/// Stopping.
+/// Stopping the resource.
 impl ResourceLoop {
     fn begin_stop(&mut self, answer: Answer) {
         match &mut self.stopping {
@@ -774,12 +778,12 @@ impl ResourceLoop {
                 self.nbd.close_all("the resource is stopped");
                 self.stopping = Stopping::Clients(vec![answer]);
             }
-            // Dropped, as all that comes after the end.
+            // Drop the callback, as for any message that arrives after the thread has stopped.
             Stopping::Now => {}
         }
     }
 
-    /// Takes the next step towards the end, if it is time.
+    /// Moves the shutdown to its next phase if the current one is complete.
     fn advance_stop(&mut self) {
         self.stopping = match std::mem::replace(&mut self.stopping, Stopping::No) {
             Stopping::Clients(answers) if self.nbd.is_idle() => {
@@ -808,14 +812,15 @@ impl ResourceLoop {
 }
 
 impl Drop for ResourceLoop {
-    /// The kernel takes a ring apart some time after it was closed; the locks of the disks must not last so long.
+    /// Releases the disks explicitly. The kernel tears down a ring asynchronously, and the disks' locks must not last
+    /// that long.
     fn drop(&mut self) {
         self.spec.resync_order.leave(&self.spec.settings.name);
         self.disks.release_all(&mut self.ring);
     }
 }
 
-/// Which meter counts a request.
+/// Returns the index in `meters` for a request.
 fn direction(id: RequestId) -> usize {
     let (_, _, is_read) = parts(id);
     usize::from(is_read)
@@ -826,7 +831,7 @@ fn need_certificates(spec: &ResourceSpec, peers: &[PeerAddresses]) -> Result<(),
     if lacks { Err(EngineError::NoCertificates) } else { Ok(()) }
 }
 
-/// Nothing is begun any more.
+/// Returns the refusal for a request that arrives while the resource is stopping.
 fn stopped() -> Refusal {
     let code = ConfigurationRefusal::Interrupted;
     Refusal { code: Code::Configuration(code), sentence: "the resource is going down".to_owned(), next: None }

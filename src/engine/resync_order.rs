@@ -1,10 +1,9 @@
-//! Whose resync comes after whose (`resync-after`), over all resources of a daemon.
+//! Tracks the `resync-after` ordering across all resources of a daemon.
 //!
-//! Each resource's thread says of its volumes whether they hold up others, when that changes; whoever is held up by it, or is
-//! no longer, gets a message, and looks here. A volume that is not there, because its resource is down, holds up nobody.
+//! Each resource's thread reports when one of its volumes starts or stops blocking others. Every affected resource gets
+//! a message, and then reads its state here. A volume whose resource is down blocks nothing.
 //!
-//! Not here: what is done about it (the machine's pause flags), and that nobody waits for itself in the end (`daemon`
-//! refuses such a configuration; here it could only stand still).
+//! The replica's pause flags apply the result. `daemon` refuses cyclic configurations, which would only stall here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +16,7 @@ type Place = (String, VolumeNumber);
 
 struct Entry {
     minor: u32,
-    /// Of its resource's volumes.
+    /// The volume's index in its resource.
     index: usize,
     after: Option<ResyncAfter>,
     holds_up: bool,
@@ -25,7 +24,7 @@ struct Entry {
     post: Post,
 }
 
-/// What all resources of a daemon share. Each clone is the same one.
+/// The `resync-after` state shared by all resources of a daemon. Clones refer to the same state.
 #[derive(Clone, Default)]
 pub struct ResyncOrder(Arc<Mutex<BTreeMap<Place, Entry>>>);
 
@@ -36,7 +35,7 @@ impl std::fmt::Debug for ResyncOrder {
 }
 
 impl ResyncOrder {
-    /// A resource runs, or runs with other settings.
+    /// Registers a resource's volumes when it starts or its settings change.
     pub(super) fn enter(&self, resource: &str, volumes: &[VolumeSettings], post: &Post) {
         let mut board = self.board();
         for (index, volume) in volumes.iter().enumerate() {
@@ -53,7 +52,7 @@ impl ResyncOrder {
         tell(&mut board);
     }
 
-    /// Whether a volume holds up those after it.
+    /// Records whether a volume blocks the resyncs that are ordered after it.
     pub(super) fn note(&self, resource: &str, volume: VolumeNumber, holds_up: bool) {
         let mut board = self.board();
         if let Some(entry) = board.get_mut(&(resource.to_owned(), volume)) {
@@ -62,14 +61,14 @@ impl ResyncOrder {
         }
     }
 
-    /// A resource's thread has ended.
+    /// Removes a resource whose thread has exited.
     pub(super) fn leave(&self, resource: &str) {
         let mut board = self.board();
         board.retain(|(name, _), _| name != resource);
         tell(&mut board);
     }
 
-    /// For each volume of a resource whether it is held up.
+    /// Returns each of a resource's volume indexes, with whether its resync is blocked.
     pub(super) fn held(&self, resource: &str) -> Vec<(usize, bool)> {
         let board = self.board();
         let own = board.iter().filter(|((name, _), _)| name == resource);
@@ -82,21 +81,21 @@ impl ResyncOrder {
     }
 }
 
-/// Tells everybody for whom something has changed.
+/// Recomputes which volumes are blocked, and notifies the resources whose state has changed.
 fn tell(board: &mut BTreeMap<Place, Entry>) {
     let held: Vec<bool> = board.values().map(|entry| is_held(board, entry)).collect();
     for (entry, held) in board.values_mut().zip(held) {
         if std::mem::replace(&mut entry.is_held, held) != held {
-            // If there is no room, it has mail to read, and looks here after that.
+            // If the mailbox is full, the thread checks this state anyway after reading its messages.
             let _ = entry.post.post(Control::ResyncOrder);
         }
     }
 }
 
-/// Whether any of those that come before it, directly or not, holds it up.
+/// Whether any direct or indirect `resync-after` predecessor blocks this volume.
 fn is_held(board: &BTreeMap<Place, Entry>, entry: &Entry) -> bool {
     let mut next = entry.after.as_ref();
-    // As many steps as there are places: a circle ends too.
+    // Limit the steps to the number of volumes, so that a cycle terminates.
     for _ in 0..board.len() {
         let found = match next {
             None => return false,
@@ -124,7 +123,7 @@ mod tests {
         Post { mailbox, is_closed: Arc::new(AtomicBool::new(false)) }
     }
 
-    /// How often it was told to look.
+    /// Drains the mailbox, and returns the number of notifications in it.
     fn told(post: &Post) -> usize {
         let mut messages = Vec::new();
         post.mailbox.drain(&mut messages)

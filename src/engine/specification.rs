@@ -1,4 +1,4 @@
-//! What a resource's thread must know besides the settings of its machine: paths and addresses.
+//! The inputs that a resource's thread needs besides the replica's settings: paths and addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -19,51 +19,54 @@ use crate::nbd::uri;
 use crate::replica::digests::Digests;
 use crate::replica::settings::Settings;
 
-/// How long an attach waits for the lock of a backing device. A daemon that was killed holds it until the last of its
-/// writes has reached the disk; slow disks need seconds for that, not minutes.
+/// The timeout for locking a backing device during an attach. A killed daemon holds the lock until its last write
+/// reaches the disk, which takes seconds on slow disks, not minutes.
 pub const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long a handler may take. DRBD waits for ever; one that takes longer than a fence device or a snapshot does hangs.
+/// The timeout for a handler. DRBD waits forever, but a handler that takes longer than any fence device or snapshot has
+/// hung.
 pub const HANDLER_PATIENCE: Duration = Duration::from_secs(600);
 
-/// One resource, ready to be run.
+/// Everything that the engine needs to run one resource.
 #[derive(Clone, Debug)]
 pub struct ResourceSpec {
-    /// For the machine. Volumes and peers are named by their index in here.
+    /// The replica's settings. Volumes and peers are identified by their index in these.
     pub settings: Settings,
-    /// Addresses, one for each peer of the settings.
+    /// The connection addresses, one entry per peer in `settings`.
     pub peers: Vec<PeerAddresses>,
-    /// Paths, one for each volume of the settings; `None` for a volume that never has a disk here.
+    /// The backing paths, one entry per volume in `settings`. `None` for a volume that is always diskless on this node.
     pub backing: Vec<Option<BackingPaths>>,
-    /// Where it is kept at which size of its disk each volume's metadata is; `None`: nowhere.
+    /// The directory that records the disk size at which each volume's metadata was written. With `None`, it is not
+    /// recorded.
     pub state_dir: Option<PathBuf>,
-    /// Where NBD clients are expected.
+    /// The addresses on which to listen for NBD clients.
     pub nbd: Vec<NbdListen>,
-    /// Listeners for more of them, which somebody else has opened.
+    /// Additional NBD listening sockets that another process has opened.
     pub nbd_passed: Vec<Descriptor>,
-    /// What they may take.
+    /// The resource limits for NBD clients.
     pub nbd_limits: NbdLimits,
-    /// For those that come over TCP or vsock; `None`: plain text.
+    /// The TLS settings for NBD clients on TCP or vsock. `None` means no encryption.
     pub nbd_tls: Option<NbdTls>,
-    /// For peers with `tls yes`, as it was read last.
+    /// The most recently loaded TLS configuration for peers with `tls yes`.
     pub link_tls: Option<watch::Receiver<LinkTls>>,
-    /// How long the thread looks for work before it sleeps, while that pays.
+    /// How long the thread polls before it sleeps, as long as work keeps arriving within that time.
     pub busy_poll: Duration,
-    /// The configuration's file, for handlers.
+    /// The path of the configuration file, which is passed to handlers.
     pub configuration: PathBuf,
-    /// Variables by which tools that handlers call find this daemon.
+    /// The environment variables that let the tools called by handlers find this daemon.
     pub tool_environment: Vec<(String, String)>,
-    /// Bypass the page cache where the store can do that with units of 512 bytes.
+    /// Whether to bypass the page cache, on stores that support direct I/O.
     pub direct: bool,
-    /// What all resources of this daemon share.
+    /// The `resync-after` ordering, shared by all resources of the daemon.
     pub resync_order: ResyncOrder,
-    /// Where the cluster manager hears of this resource, if it has one.
+    /// The channel for events to the cluster manager, if it manages this resource.
     pub manager: Option<UnboundedSender<TenureWord>>,
-    /// Where those who watch events hear of handlers. Sending never waits for them.
+    /// The channel that reports handler calls to `events` clients. Sending never blocks.
     pub handler_calls: broadcast::Sender<HandlerCall>,
-    /// How long an attach waits for a lock; usually [`LOCK_PATIENCE`].
+    /// The timeout for locking a disk during an attach, usually [`LOCK_PATIENCE`].
     pub lock_patience: Duration,
-    /// Where what this node loses in a split brain is kept; `None`: nowhere, and no resync that would discard it begins.
+    /// The settings for split-brain undo snapshots. With `None`, none can be saved, and a resync that would need one
+    /// does not start.
     pub undo: Option<UndoSpec>,
 }
 
@@ -80,88 +83,92 @@ pub(crate) struct Extensions {
     pub(crate) nbd_port_offset: Option<u32>,
 }
 
-/// What the NBD clients of a resource may take.
+/// The limits on connections and memory for a resource's NBD clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NbdLimits {
-    /// Connections at once; half of them from one host.
+    /// The maximum number of concurrent connections. One host may have half of them.
     pub clients: usize,
-    /// Payload of all of them, in requests and in replies that they have not taken. At least twice the longest request.
+    /// The maximum payload held for all clients, in requests and unsent replies. It must be at least twice the largest
+    /// request.
     pub memory_bytes: u64,
-    /// Payload of one's commands from which on no further one is read.
+    /// The payload in flight for one client at which no more of its commands are read.
     pub client_bytes: u64,
-    /// After how long one is closed on that asks nothing.
+    /// The time after which an idle client is disconnected. `None` means never.
     pub idle: Option<Duration>,
 }
 
 impl NbdLimits {
-    /// Far more memory than any disk or link gains from; a mounted file system may be silent for ever.
+    /// The default limits. They allow far more memory than any disk or link benefits from. There is no idle timeout,
+    /// because a mounted file system may be idle indefinitely.
     pub const DEFAULT: Self = Self { clients: 2048, memory_bytes: 1 << 30, client_bytes: 128 << 20, idle: None };
 }
 
-/// TLS between nodes, with certificates both ways.
+/// The mutual TLS configuration for replication links.
 #[derive(Clone, Debug)]
 pub struct LinkTls {
-    /// For streams that we dial.
+    /// The configuration for outgoing connections.
     pub client: Arc<ClientConfig>,
-    /// For those that we accept.
+    /// The configuration for incoming connections.
     pub server: Arc<ServerConfig>,
 }
 
-/// Keeping what a node loses in a split brain.
+/// The settings for undo snapshots, which save the data that a node discards in a split brain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UndoSpec {
-    /// The state directory: snapshots and notes are in folders of it, made when they are needed.
+    /// The state directory. Snapshots and generation notes are in subdirectories, which are created on demand.
     pub state_directory: PathBuf,
-    /// How long they are kept.
+    /// How long snapshots are kept.
     pub retention: Duration,
-    /// Bytes of the state directory's file system that snapshots leave free.
+    /// The space that snapshots must leave free on the state directory's file system.
     pub reserve_bytes: u64,
 }
 
-/// The two ends of a connection.
+/// The addresses and socket options of the connection to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddresses {
-    /// Where we listen, and (without its port) where we connect from.
+    /// The local listen address. Its IP address is also the source of outgoing connections.
     pub mine: SocketAddr,
-    /// Where the peer listens, and (without its port) where it connects from.
+    /// The peer's listen address. Its IP address is also the expected source of incoming connections.
     pub peer: SocketAddr,
-    /// `sndbuf-size`, `rcvbuf-size` and the like.
+    /// The socket options, such as `sndbuf-size` and `rcvbuf-size`.
     pub stream: StreamOptions,
-    /// The name for which the peer's certificate has to be valid; `None`: plain text.
+    /// The name for which the peer's certificate must be valid. `None` means no TLS.
     pub tls_name: Option<String>,
 }
 
-/// A volume's backing store.
+/// The paths of a volume's backing store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackingPaths {
-    /// A block device or a file.
+    /// The block device or file that holds the data.
     pub data: PathBuf,
-    /// Another one for the metadata; `None`: internal.
+    /// The external metadata device, or `None` for internal metadata.
     pub metadata: Option<PathBuf>,
-    /// The slot of it that is this volume's; `None`: all of it.
+    /// This volume's slot on a shared metadata device. `None` means the whole device.
     pub slot: Option<u8>,
 }
 
-/// Where NBD clients may connect.
+/// An address on which to listen for NBD clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NbdListen {
-    /// A unix socket.
+    /// The path of a Unix socket.
     Unix(PathBuf),
-    /// An address.
+    /// A TCP address.
     Tcp(SocketAddr),
-    /// A port for virtual machines.
+    /// A vsock port, for virtual machines.
     Vsock(u32),
 }
 
 impl NbdListen {
-    /// The URI of an export there, as libnbd and qemu read it, wherever they run: a path from the root, and in the place of
-    /// "any address" the node's own if it is of that family.
+    /// Returns the URI of an export on this listener, for libnbd and QEMU.
+    ///
+    /// The URI works from anywhere: a socket path is made absolute, and a wildcard address is replaced by `own` if that
+    /// has the same family, or else by loopback.
     #[must_use]
     pub fn uri(&self, export: &str, own: Option<IpAddr>, requires_tls: bool) -> String {
         let export = uri::escaped(export);
         let scheme = if requires_tls { "nbds" } else { "nbd" };
         match self {
-            // Guests know their host as context 2.
+            // Guests reach their host as context id 2.
             Self::Vsock(port) => format!("{scheme}+vsock://2:{port}/{export}"),
             Self::Unix(path) => {
                 let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());

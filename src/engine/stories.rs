@@ -1,4 +1,5 @@
-//! Whole resources on this machine: files for disks, 127.0.0.0/8 for a network, real NBD clients.
+//! End-to-end tests of whole resources on this machine, with files as disks, 127.0.0.0/8 as the network, and real NBD
+//! clients.
 
 mod alone;
 mod client;

@@ -1,6 +1,7 @@
-//! What a resource's thread does about checkpoints: the images of the last one, and the file that has them while a disk is closed.
+//! The event loop's handling of checkpoints: the images of the latest one, and the file that stores checkpoints while a
+//! disk is detached.
 //!
-//! Invariant: images of all volumes begin at one instant and end together.
+//! Invariant: the images of all volumes start at the same instant and end together.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,13 +23,14 @@ use crate::replica::checkpoints::{CHECKPOINTS_MAX, Changes};
 use crate::replica::event::{Command, Event};
 use crate::replica::refusal::Refusal;
 
-/// How long images are kept that nobody has open: writes pay for them, and who has asked for them may be dead.
+/// How long images are kept while no client has them open. They slow down writes, and the backup that requested them
+/// may have died.
 const UNUSED_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a write waits for its copy at most.
+/// The longest that a write waits for its old data to be copied.
 const HOLD_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Of one checkpoint.
+/// The images of all volumes for one checkpoint.
 pub(in crate::engine) struct Images {
     pub(in crate::engine) id: CheckpointId,
     pub(in crate::engine) volumes: Vec<Image>,
@@ -48,7 +50,8 @@ fn refusal(sentence: impl Into<String>) -> Refusal {
 }
 
 impl ResourceLoop {
-    /// With `since`, only what has changed from then on can be read of the images, and only that is copied.
+    /// Creates a checkpoint and its images. With `since`, the images preserve and serve only the blocks changed since
+    /// that checkpoint.
     pub(super) fn make_checkpoint(
         &mut self,
         command: CommandId,
@@ -68,7 +71,7 @@ impl ResourceLoop {
             ));
         }
         let all = self.resource.checkpoints(0);
-        // The oldest would make room, and is needed.
+        // The oldest checkpoint would be evicted, but this request needs it.
         if all.len() >= CHECKPOINTS_MAX && all.range(..id.min(since.unwrap_or(id))).next().is_none() {
             let next = format!("checkpoint forget {name} NAME");
             return answer(Err(refusal(format!("there are already {CHECKPOINTS_MAX} checkpoints")).next(next)));
@@ -76,7 +79,8 @@ impl ResourceLoop {
         self.end_images("another checkpoint was made");
         let (sender, made) = std::sync::mpsc::channel();
         self.answers.insert(command, Box::new(move |result| drop(sender.send(result))));
-        // What the machine begins behind its answer is in the images and marked as well, which does no harm.
+        // Writes that the replica starts right after its reply are both in the images and marked as changed, which is
+        // harmless.
         self.handle(Event::Command { id: command, command: Command::Checkpoint(id) });
         answer(made.try_recv().expect("it is answered at once").and_then(|()| {
             let volumes = (0..self.spec.settings.volumes.len()).map(|volume| self.begin_image(volume, id, since));
@@ -91,7 +95,8 @@ impl ResourceLoop {
         }));
     }
 
-    /// Half of what would cost the disk or the connection.
+    /// Returns how long a write may be held: at most `HOLD_PATIENCE`, and half of any timeout that would drop the disk
+    /// or the connection.
     fn hold_patience(&self) -> Duration {
         let disks = self.spec.settings.volumes.iter().map(|volume| volume.disk_timeout);
         let all = disks.chain(self.spec.settings.peers.iter().map(|peer| peer.timeout * peer.ko_count));
@@ -135,7 +140,8 @@ impl ResourceLoop {
         }
     }
 
-    /// Once in each pass, when the machine has heard everything.
+    /// Forwards clients' commands to the images, and ends images that are invalid, unused or too slow. Runs once per
+    /// pass, after all events.
     pub(super) fn tend_images(&mut self) {
         let Some(images) = &mut self.images else { return };
         for (volume, id, command) in self.nbd.image_commands.drain(..) {
@@ -156,7 +162,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Writes go on, and readers are told why they do not.
+    /// Ends the images. Held writes proceed, and pending reads fail with `reason`.
     pub(super) fn end_images(&mut self, reason: &str) {
         let Some(Images { id, volumes, .. }) = self.images.take() else { return };
         let reason = format!("the image of checkpoint {id} was closed: {reason}");
@@ -173,7 +179,7 @@ impl ResourceLoop {
         self.ended_images = Some((id, reason));
     }
 
-    /// Those that all volumes have.
+    /// Returns the status of the checkpoints that all volumes have.
     pub(super) fn checkpoints(&self) -> Vec<CheckpointStatus> {
         let (settings, own) = (&self.spec.settings, self.spec.peers.first().map(|peer| peer.mine.ip()));
         let volumes = || 0..settings.volumes.len();
@@ -201,7 +207,8 @@ impl ResourceLoop {
         Some(self.spec.state_dir.as_ref()?.join(format!("drbd-minor-{minor}.checkpoints")))
     }
 
-    /// While the disk is still locked. Not synced: what a loss of power leaves of it fails its checksum.
+    /// Saves a volume's checkpoints to their file. Call this while the disk is still locked. The file is not synced;
+    /// its checksum detects damage from a power failure.
     pub(super) fn keep_checkpoints(&self, volume: usize) {
         if let Some((kept, file)) = self.resource.kept_checkpoints(volume).zip(self.checkpoints_file(volume))
             && let Err(error) = fs::write(&file, kept)
@@ -211,10 +218,10 @@ impl ResourceLoop {
     }
 }
 
-/// What was kept. It blocks.
+/// Reads and deletes a saved checkpoints file. This blocks.
 pub(super) fn take_kept(file: &Path) -> Option<Bytes> {
     let kept = fs::read(file).ok()?;
-    // One that stays does not fit its disk a second time.
+    // A file that cannot be removed is harmless, because it will not match the disk a second time.
     let _ = fs::remove_file(file);
     Some(kept.into())
 }

@@ -10,7 +10,7 @@ use crate::replica::VolumeCondition;
 #[derive(Clone, Debug)]
 pub(crate) struct Observation {
     pub(crate) status: ResourceStatus,
-    /// In the order of the status.
+    /// The data for each volume, in the same order as in the status.
     pub(crate) volumes: Vec<ObservedVolume>,
 }
 

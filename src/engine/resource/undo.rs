@@ -1,5 +1,4 @@
-//! What a resource's thread does about split brains: stores of snapshots, their exports and their age, and what there is to
-//! tell.
+//! The event loop's handling of split brains: storing, exporting and expiring undo snapshots, and building the report.
 
 use std::time::Duration;
 
@@ -15,9 +14,9 @@ use crate::replica::event::Event;
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::snapshot::StoreOperation;
 
-/// The longest that ages are not looked at: the time of day, which they go by, may be set.
+/// The longest interval between expiry checks. Expiry uses the wall clock, which may be changed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3600);
-/// After that long one that could not go yet, since it is still being made, is looked at again.
+/// The retry interval for an expired snapshot that could not be deleted because it is still being made.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ResourceLoop {
@@ -29,7 +28,7 @@ impl ResourceLoop {
         self.events.extend(event);
     }
 
-    /// Ends snapshots that have come to their age, and exports of such as are over.
+    /// Expires old undo snapshots, and ends the exports of deleted ones.
     pub(super) fn tend_snapshots(&mut self) {
         let (over, left) = self.snapshots.expired();
         let retry = (!over.is_empty()).then_some(RETRY_INTERVAL);
@@ -52,7 +51,7 @@ impl ResourceLoop {
         }
     }
 
-    /// Shows the image that a snapshot keeps, or ends that.
+    /// Starts exporting a volume's undo snapshot if `show` is set, and otherwise stops the export.
     pub(super) fn show_undo(&mut self, volume: usize, show: bool, answer: Answer) {
         if !show {
             self.undo_shown.remove(&volume);
@@ -69,7 +68,7 @@ impl ResourceLoop {
         answer(Ok(()));
     }
 
-    /// What there is of a split brain, with at most so many ranges of ours of each volume.
+    /// Builds the split-brain report, with at most `ranges_max` local ranges per volume.
     pub(super) fn split_brain(&self, ranges_max: usize) -> SplitBrainReport {
         let settings = &self.spec.settings;
         let connection = self.resource.volume_facts(0).connection;
@@ -126,7 +125,7 @@ impl ResourceLoop {
     }
 }
 
-/// First byte and number of bytes of each.
+/// Converts block ranges to pairs of byte offset and length.
 fn in_bytes(ranges: &[(BlockIndex, BlockIndex)]) -> Vec<(u64, u64)> {
     ranges.iter().map(|(first, end)| (first.0 * BLOCK_BYTES, (end.0 - first.0) * BLOCK_BYTES)).collect()
 }

@@ -1,10 +1,10 @@
-//! One snapshot's file: append, make durable, read back, and find again after whatever has happened.
+//! One undo snapshot's file: appending, syncing, reading, and recovery after a crash.
 //!
-//! Invariants: what was confirmed by [`StoreFile::sync`] is found by every later [`StoreFile::open`], or that fails and leaves
-//! the file as it is; what is read has the digest that it was saved with.
+//! Invariants: every later [`StoreFile::open`] finds all data confirmed by [`StoreFile::sync`], or fails and leaves the
+//! file unchanged. Data that is read matches the checksum that it was saved with.
 //!
-//! How much is durable is written down after each sync, and is itself durable with the next one: an open after a power failure may
-//! take damage to the very last batch for a torn end. A seal does not wait for that.
+//! The durable length is written after each sync, and becomes durable itself with the next one. So after a power
+//! failure, `open` may mistake damage in the very last batch for a torn tail. A seal syncs immediately to avoid this.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -19,23 +19,23 @@ use super::format::{
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 use crate::replica::snapshot::{DiskMark, FoundSnapshot};
 
-/// Where some blocks are.
+/// The location in the file of a run of saved blocks.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     blocks: u64,
-    /// Of their record; `None`: they are zero.
+    /// The file offset of the blocks' record, or `None` if the blocks are all zero.
     offset: Option<u64>,
 }
 
-/// An open store.
+/// An open undo snapshot file, with its in-memory index.
 #[derive(Debug)]
 pub(super) struct StoreFile {
     path: PathBuf,
     file: File,
     header: SnapshotHeader,
-    /// Where the next record goes.
+    /// The file offset for the next record.
     end: u64,
-    /// What is durable.
+    /// The length of the file's durable prefix.
     durable: u64,
     index: BTreeMap<u64, Place>,
     marks: Vec<DiskMark>,
@@ -43,14 +43,14 @@ pub(super) struct StoreFile {
 }
 
 impl StoreFile {
-    /// Makes a new one, never in the place of another. It is durable after the first [`sync`](Self::sync).
+    /// Creates a new file, and fails if it exists. It is durable after the first [`sync`](Self::sync).
     pub(super) fn create(path: &Path, header: SnapshotHeader) -> Result<Self, String> {
         let text = |error: io::Error| format!("{}: {error}", path.display());
         let bytes = encode_header(&header)?;
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create_new(true).mode(0o600).open(path).map_err(text)?;
         if let Err(error) = file.write_all_at(&bytes, 0) {
-            // What there is of it would be taken for a damaged one.
+            // A partial header would later look like a damaged snapshot.
             let _ = std::fs::remove_file(path);
             return Err(text(error));
         }
@@ -58,9 +58,9 @@ impl StoreFile {
         Ok(Self { path: path.to_owned(), file, header, end, durable: HEADER_BYTES, index, marks, is_sealed: false })
     }
 
-    /// Opens one that is there. What a crash has left half written behind all that was durable is cut off.
+    /// Opens an existing file. Truncates any partial record that a crash left after the durable part.
     ///
-    /// `Ok(None)`: it was never finished being made, and is worth nothing.
+    /// Returns `Ok(None)` if the snapshot was never sealed, and so is useless.
     pub(super) fn open(path: &Path) -> Result<Option<Self>, String> {
         let text = |error: io::Error| format!("{}: {error}", path.display());
         let file = OpenOptions::new().read(true).write(true).open(path).map_err(text)?;
@@ -95,7 +95,7 @@ impl StoreFile {
         Ok(buffer)
     }
 
-    /// Goes from record to record as long as they are whole. All that was durable has to be.
+    /// Builds the index from the records, up to the first incomplete one. Fails if that lies within the durable part.
     fn read_index(&mut self, length: u64) -> Result<(), String> {
         while let Some(head) = self.head_at(self.end, length)?
             && self.take_record(self.end, &head)?
@@ -121,7 +121,8 @@ impl StoreFile {
         Ok(decode_head(&bytes).map(|(head, _)| head))
     }
 
-    /// Takes a record into the index; false if it is not whole. Blocks that were durable are looked at when they are read.
+    /// Adds a record to the index, or returns false if it is incomplete. Blocks in the durable part are verified only
+    /// when they are read.
     fn take_record(&mut self, at: u64, head: &Head) -> Result<bool, String> {
         let is_durable = at + head.record_bytes() <= self.durable;
         let payload_at = at + HEAD_BYTES as u64 + head.table_bytes();
@@ -158,7 +159,7 @@ impl StoreFile {
         &self.header
     }
 
-    /// For the machine.
+    /// Describes the snapshot for the replica.
     pub(super) fn found(&self, number: u64) -> FoundSnapshot {
         let saved = self.index.iter().map(|(first, place)| (*first, place.blocks)).collect();
         FoundSnapshot { number, sectors: self.header.sectors, marks: self.marks.clone(), saved }
@@ -167,7 +168,7 @@ impl StoreFile {
     fn append(&mut self, record: &[u8]) -> Result<u64, String> {
         let at = self.end;
         if let Err(error) = self.file.write_all_at(record, at) {
-            // What was written of it is no record; the next one begins in its place.
+            // Remove the partial record, so that the next one starts at the same offset.
             let _ = self.file.set_len(at);
             return Err(self.text(&error));
         }
@@ -175,7 +176,7 @@ impl StoreFile {
         Ok(at)
     }
 
-    /// Old contents.
+    /// Appends the old contents of the blocks from `first` on.
     pub(super) fn save(&mut self, first: u64, payload: &[u8]) -> Result<(), String> {
         let mut record = Vec::with_capacity(payload.len() + (BLOCK_BYTES as usize));
         let head = encode_blocks(first, payload, &mut record);
@@ -184,14 +185,15 @@ impl StoreFile {
         Ok(())
     }
 
-    /// It is whole. Synced here, so that the next sync makes durable how long it was.
+    /// Marks the snapshot as complete. It syncs here, so that the next sync makes the recorded durable length itself
+    /// durable.
     pub(super) fn seal(&mut self, mark: DiskMark) -> Result<(), String> {
         self.is_sealed = true;
         self.write_marks(Kind::Seal, &[mark])?;
         self.sync()
     }
 
-    /// What the disk says of itself.
+    /// Appends a record of the disk's generation and clean flag.
     pub(super) fn mark(&mut self, marks: &[DiskMark]) -> Result<(), String> {
         self.write_marks(Kind::Mark, marks)
     }
@@ -203,14 +205,14 @@ impl StoreFile {
         self.append(&record).map(|_| ())
     }
 
-    /// All that was written before is durable.
+    /// Makes all earlier records durable, and then writes the new durable length to the header.
     pub(super) fn sync(&mut self) -> Result<(), String> {
         self.file.sync_data().map_err(|error| self.text(&error))?;
         self.durable = self.end;
         self.file.write_all_at(&encode_durable(self.end), DURABLE_AT).map_err(|error| self.text(&error))
     }
 
-    /// Saved contents.
+    /// Reads `bytes` bytes of saved data from sector `start`, and verifies their checksums.
     pub(super) fn read_sectors(&self, start: u64, bytes: u64) -> Result<Vec<u8>, String> {
         let end = start + bytes / SECTOR_BYTES;
         let mut out = Vec::with_capacity(bytes as usize);
@@ -247,10 +249,10 @@ impl StoreFile {
         Ok(bytes)
     }
 
-    /// Deletes it.
+    /// Deletes the file.
     pub(super) fn remove(self) {
         if let Err(error) = std::fs::remove_file(&self.path) {
-            // Found again it would be taken for whole.
+            // Truncate the file, or the next start would treat it as a complete snapshot.
             let _ = self.file.set_len(0).and_then(|()| self.file.sync_data());
             tracing::warn!(%error, path = %self.path.display(), "cannot remove an expired snapshot");
         }

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot's store.
+//! The on-disk format of an undo snapshot file.
 //!
 //! ```text
 //! 0       magic "SHIMUNDO" │ version u32 │ bytes of JSON u32 │ crc32c of the JSON u32 │ JSON (SnapshotHeader) │ zeroes
@@ -8,10 +8,11 @@
 //!         head │ marks, 9 bytes each                                                             (seal, mark)
 //! ```
 //!
-//! Numbers are little-endian. Records are only appended. How much of the file is durable is written outside their chain, which
-//! damage may end anywhere: what is missing before that has been lost, what lies behind is believed as far as its digests hold.
+//! Numbers are little-endian. Records are only appended. The durable length is stored outside the chain of records,
+//! because damage can break that chain anywhere. A record missing before that length means data loss. Records after it
+//! are trusted as long as their checksums match.
 //!
-//! Not here: files, and what a block or a mark means.
+//! This module does no file I/O, and does not interpret blocks or marks.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,13 +20,13 @@ use crate::model::zeroes::is_zero;
 use crate::replica::snapshot::DiskMark;
 
 pub(super) const BLOCK_BYTES: u64 = 4096;
-/// Where records begin.
+/// The size of the file header, which is also the offset of the first record.
 pub(super) const HEADER_BYTES: u64 = 4096;
-/// Where it says how much is durable. The twelve bytes never cross a sector, so they are never torn.
+/// The offset of the durable length. Its twelve bytes are within one sector, so they are never torn.
 pub(super) const DURABLE_AT: u64 = HEADER_BYTES - DURABLE_BYTES as u64;
-/// Bytes of a record's head.
+/// The size of a record's header, in bytes.
 pub(super) const HEAD_BYTES: usize = 32;
-/// The most blocks of one record.
+/// The maximum number of blocks in one record.
 pub(super) const BLOCKS_MAX: u64 = 1 << 16;
 
 const MAGIC: &[u8; 8] = b"SHIMUNDO";
@@ -35,41 +36,41 @@ const RECORD_MAGIC: u32 = 0x4345_5253;
 const MARK_BYTES: usize = 9;
 const MARKS_MAX: u64 = 2;
 
-/// What a snapshot is of.
+/// The header of an undo snapshot file, which identifies the volume and the split brain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
-    /// The resource.
+    /// The resource name.
     pub resource: String,
-    /// The volume's number.
+    /// The volume number.
     pub volume: u16,
-    /// This node.
+    /// The name of this node.
     pub node: String,
-    /// Who keeps its writes.
+    /// The peer whose writes were kept.
     pub peer: String,
-    /// Size of the volume, sectors.
+    /// The size of the volume, in sectors.
     pub sectors: u64,
-    /// When it was begun, seconds since 1970.
+    /// The creation time, in seconds since 1970.
     pub created: u64,
-    /// This node's generation.
+    /// This node's data generation.
     pub generation: u64,
-    /// What its changes count from.
+    /// The generation from which this node's changes are counted.
     pub parent: u64,
     /// The peer's generation.
     pub peer_generation: u64,
-    /// Blocks that this node had changed.
+    /// The number of blocks that this node had changed.
     pub changed_blocks: u64,
 }
 
 /// The kinds of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Old contents.
+    /// The old contents of a run of blocks.
     Blocks,
-    /// Old contents that are all zero.
+    /// A run of blocks whose old contents were all zero.
     Zeroes,
-    /// Whole from here on.
+    /// Marks the snapshot as complete, and records the disk's state like `Mark`.
     Seal,
-    /// What the disk says of itself.
+    /// The disk's generation and clean flag.
     Mark,
 }
 
@@ -77,23 +78,23 @@ impl Kind {
     const ALL: [Self; 4] = [Self::Blocks, Self::Zeroes, Self::Seal, Self::Mark];
 }
 
-/// The head of a record.
+/// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) kind: Kind,
-    /// The first block; 0 for marks.
+    /// The first block's index, or 0 in a seal or mark record.
     pub(super) first: u64,
-    /// How many blocks, or marks.
+    /// The number of blocks or marks.
     pub(super) count: u64,
 }
 
 impl Head {
-    /// Bytes between the head and the blocks or marks.
+    /// The size of the checksum table between the header and the payload.
     pub(super) fn table_bytes(&self) -> u64 {
         if self.kind == Kind::Blocks { 4 * self.count } else { 0 }
     }
 
-    /// Bytes of the blocks or marks.
+    /// The size of the blocks or marks, in bytes.
     pub(super) fn payload_bytes(&self) -> u64 {
         match self.kind {
             Kind::Blocks => BLOCK_BYTES * self.count,
@@ -102,13 +103,13 @@ impl Head {
         }
     }
 
-    /// Bytes of the whole record.
+    /// The size of the whole record, in bytes.
     pub(super) fn record_bytes(&self) -> u64 {
         HEAD_BYTES as u64 + self.table_bytes() + self.payload_bytes()
     }
 }
 
-/// The first bytes of a file.
+/// Encodes the file header.
 pub(super) fn encode_header(header: &SnapshotHeader) -> Result<Vec<u8>, String> {
     let json = serde_json::to_vec(header).map_err(|error| error.to_string())?;
     let mut bytes = MAGIC.to_vec();
@@ -124,7 +125,7 @@ pub(super) fn encode_header(header: &SnapshotHeader) -> Result<Vec<u8>, String> 
     Ok(bytes)
 }
 
-/// How much of the file is durable.
+/// Encodes the file's durable length with its checksum.
 pub(super) fn encode_durable(bytes: u64) -> [u8; DURABLE_BYTES] {
     let mut out = [0; DURABLE_BYTES];
     out[..8].copy_from_slice(&bytes.to_le_bytes());
@@ -138,7 +139,7 @@ fn decode_durable(header: &[u8]) -> Option<u64> {
     (found == encode_durable(bytes)).then_some(bytes)
 }
 
-/// The header of a file, and how much of that is durable; `None` if it is none of ours, or damaged.
+/// Decodes the file header and the durable length. Returns `None` if the header is damaged or in another format.
 pub(super) fn decode_header(bytes: &[u8]) -> Option<(SnapshotHeader, u64)> {
     let durable = decode_durable(bytes)?;
     let rest = bytes.strip_prefix(MAGIC)?;
@@ -163,7 +164,7 @@ fn encode_head(head: &Head, payload_digest: u32, table: &[u8], out: &mut Vec<u8>
     out.extend_from_slice(table);
 }
 
-/// A record of old contents; the last block is filled up with zeroes.
+/// Encodes a record of old block contents. The last block is padded with zeroes.
 pub(super) fn encode_blocks(first: u64, payload: &[u8], out: &mut Vec<u8>) -> Head {
     let count = (payload.len() as u64).div_ceil(BLOCK_BYTES);
     if is_zero(payload) {
@@ -181,7 +182,7 @@ pub(super) fn encode_blocks(first: u64, payload: &[u8], out: &mut Vec<u8>) -> He
     head
 }
 
-/// A seal or a mark.
+/// Encodes a seal or mark record.
 pub(super) fn encode_marks(kind: Kind, marks: &[DiskMark], out: &mut Vec<u8>) -> Head {
     let mut payload = Vec::new();
     for mark in marks {
@@ -194,7 +195,7 @@ pub(super) fn encode_marks(kind: Kind, marks: &[DiskMark], out: &mut Vec<u8>) ->
     head
 }
 
-/// The head of a record, without a look at its table; `None` if there is none.
+/// Decodes a record header without verifying its checksum. Returns `None` if the bytes are not a plausible header.
 pub(super) fn peek_head(bytes: &[u8]) -> Option<Head> {
     let number = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
     let word = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
@@ -205,7 +206,7 @@ pub(super) fn peek_head(bytes: &[u8]) -> Option<Head> {
     (word(0)? == RECORD_MAGIC && is_sane).then_some(head)
 }
 
-/// The head of a record with its table; `None` if its digest does not hold.
+/// Decodes a record header and its checksum table. Returns `None` if the header's checksum does not match.
 pub(super) fn decode_head(bytes: &[u8]) -> Option<(Head, &[u8])> {
     let head = peek_head(bytes)?;
     let table = bytes.get(HEAD_BYTES..HEAD_BYTES + head.table_bytes() as usize)?;
@@ -214,13 +215,13 @@ pub(super) fn decode_head(bytes: &[u8]) -> Option<(Head, &[u8])> {
     (found == digest).then_some((head, table))
 }
 
-/// Whether a block has the digest that the table of its record says.
+/// Whether a block matches the checksum at `index` in its record's table.
 pub(super) fn block_is_whole(table: &[u8], index: u64, block: &[u8]) -> bool {
     let at = 4 * index as usize;
     table.get(at..at + 4).is_some_and(|digest| digest == crc32c::crc32c(block).to_le_bytes())
 }
 
-/// The marks of a record; `None` if they are not whole.
+/// Decodes a record's marks. Returns `None` if their checksum does not match.
 pub(super) fn decode_marks(head_bytes: &[u8], payload: &[u8]) -> Option<Vec<DiskMark>> {
     let digest = u32::from_le_bytes(head_bytes.get(24..28)?.try_into().ok()?);
     if crc32c::crc32c(payload) != digest {
@@ -235,7 +236,7 @@ pub(super) fn decode_marks(head_bytes: &[u8], payload: &[u8]) -> Option<Vec<Disk
         .collect()
 }
 
-/// Bytes of zeroes.
+/// Returns a zero-filled buffer of `bytes` bytes.
 pub(super) fn zeroes(bytes: u64) -> Vec<u8> {
     vec![0; bytes as usize]
 }

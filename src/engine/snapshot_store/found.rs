@@ -1,10 +1,10 @@
-//! What a resource finds of its snapshots when it comes up, before a disk is attached.
+//! Scans a resource's undo snapshot files when it comes up, before any disk is attached.
 //!
-//! One that was not finished when the daemon died, one that a younger one has replaced and one that has come to its age are
-//! deleted. One that cannot be used is set aside under another name: its disk is going to be written without it, and a later
-//! start that can read it must not take it for whole. The disk comes up in any case; the image comes second.
+//! Unfinished, superseded and expired snapshots are deleted. An unusable one is renamed, because its disk will now be
+//! written without updating it, and a later start that can read it must not treat it as complete. The disk comes up in
+//! any case; it takes priority over the snapshot.
 //!
-//! Not here: what is in a file (`file`).
+//! `file` handles the contents of a file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,16 +19,16 @@ use crate::replica::settings::Settings;
 const SUFFIX: &str = "undo";
 const SUFFIX_ASIDE: &str = "unusable";
 
-/// Snapshots of a resource.
+/// The result of scanning a resource's snapshot files.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// The whole ones that count, at most one of each volume.
+    /// The complete, current snapshots, at most one per volume.
     pub(super) stores: BTreeMap<Key, StoreFile>,
-    /// The highest number that a file of a volume has, whatever is in it.
+    /// The highest snapshot number among each volume's files, including invalid ones.
     pub(super) last: BTreeMap<usize, u64>,
 }
 
-/// Where the snapshots' files are.
+/// Returns the directory of the snapshot files.
 pub(super) fn directory(spec: &UndoSpec) -> PathBuf {
     spec.state_directory.join("snapshots")
 }
@@ -38,7 +38,7 @@ pub(super) fn file_name(resource: &str, volume: u16, number: u64) -> String {
     format!("{resource}.{volume}.{number}.{SUFFIX}")
 }
 
-/// Resource, volume and number of a file, and whether it was set aside.
+/// Parses a file name into resource, volume, snapshot number, and whether the file was renamed as unusable.
 pub(super) fn parse_name(name: &str) -> Option<(&str, u16, u64, bool)> {
     let (rest, suffix) = name.rsplit_once('.')?;
     let (rest, number) = rest.rsplit_once('.')?;
@@ -47,26 +47,26 @@ pub(super) fn parse_name(name: &str) -> Option<(&str, u16, u64, bool)> {
     (is_aside || suffix == SUFFIX).then_some((resource, volume.parse().ok()?, number.parse().ok()?, is_aside))
 }
 
-/// What becomes of a file.
+/// The classification of a snapshot file, which decides whether it is kept, deleted or renamed.
 #[derive(Debug)]
 enum Verdict {
     Whole(StoreFile),
-    /// Its time is over, or a younger one has taken its place.
+    /// The snapshot has expired, or a newer one has superseded it.
     Over(StoreFile),
     Unfinished,
     Unusable(String),
 }
 
-/// What a volume's younger files say about an older one.
+/// The state of a volume's newer snapshot file, which determines what happens to an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Younger {
-    /// It has taken the place of the older one.
+    /// The newer snapshot is complete, so it supersedes the older one.
     Whole,
-    /// Nobody can tell whether it has.
+    /// The newer snapshot is unusable, so it is unknown whether it superseded the older one.
     Unusable,
 }
 
-/// Looks through the files of a resource, and leaves only those that count under their names.
+/// Opens a resource's current snapshots. Deletes or renames all its other snapshot files.
 pub(super) fn find(spec: &UndoSpec, settings: &Settings) -> Found {
     let (directory, resource) = (directory(spec), &settings.name);
     let files = files_of(settings, &directory).unwrap_or_else(|error| {
@@ -135,7 +135,7 @@ struct File {
     is_aside: bool,
 }
 
-/// Files of a resource's volumes, the youngest of each last.
+/// Lists the snapshot files of a resource, sorted by volume and then from oldest to newest.
 fn files_of(settings: &Settings, directory: &Path) -> io::Result<Vec<File>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -157,7 +157,7 @@ fn files_of(settings: &Settings, directory: &Path) -> io::Result<Vec<File>> {
     Ok(files)
 }
 
-/// From here on nobody takes it for whole.
+/// Renames a snapshot file to `.unusable`, so that it is never treated as complete.
 pub(super) fn set_aside(resource: &str, path: &Path, reason: &str) {
     let aside = path.with_extension(SUFFIX_ASIDE);
     match std::fs::rename(path, &aside) {
@@ -175,7 +175,7 @@ pub(super) fn set_aside(resource: &str, path: &Path, reason: &str) {
     }
 }
 
-/// Deletes one that was set aside, if nothing was written to it for so long.
+/// Deletes an `.unusable` file if it has not been modified for `retention`.
 fn remove_aged(path: &Path, retention: Duration) {
     let modified = path.metadata().and_then(|found| found.modified());
     if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= retention)) {

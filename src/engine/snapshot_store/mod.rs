@@ -1,13 +1,14 @@
-//! Where a resource's snapshots are kept: files in the state directory, and a thread that writes them.
+//! Stores a resource's undo snapshots as files in the state directory, using a worker thread.
 //!
-//! Everything here may take long, so the resource's loop never waits for it: operations go to the thread, what has become of
-//! them comes back as a message. What has gathered meanwhile is made durable together.
+//! File I/O may be slow, so the event loop never waits for it. It sends operations to the worker, and the results come
+//! back as messages. Operations that have queued up are synced together.
 //!
-//! A file is called `RESOURCE.VOLUME.NUMBER.undo`; what becomes of those that are there when a resource comes up says `found`.
+//! A file is named `RESOURCE.VOLUME.NUMBER.undo`. `found` handles the files that exist when a resource comes up.
 //!
-//! Others live on the same file system: a store that would leave less than a reserve takes nothing more, and is given up.
+//! The file system is shared with other users. A snapshot that would leave less than the reserve free accepts no more
+//! data, and is abandoned.
 //!
-//! Not here: which blocks are kept and when (`replica::snapshot`).
+//! `replica::snapshot` decides which blocks are saved and when.
 
 mod file;
 mod format;
@@ -40,16 +41,16 @@ use crate::replica::event::Event;
 use crate::replica::settings::Settings;
 use crate::replica::snapshot::{SnapshotFacts, StoreOperation};
 
-/// Operations that are made durable together.
+/// The maximum number of operations that are synced together.
 const BATCH_MAX: usize = 256;
-/// How long the end of a resource waits for the thread, and how often it looks.
+/// How long a stopping resource waits for the worker thread. `LAST_WORK_STEP` is the polling interval.
 const LAST_WORK_PATIENCE: Duration = Duration::from_secs(5);
 const LAST_WORK_STEP: Duration = Duration::from_millis(2);
 
 /// A volume's index and a snapshot's number.
 type Key = (usize, u64);
 
-/// An operation for the thread.
+/// An operation for the worker thread.
 #[derive(Debug)]
 struct Job {
     key: Key,
@@ -60,28 +61,28 @@ struct Job {
 #[derive(Debug)]
 enum Work {
     Begin(Box<SnapshotHeader>),
-    /// For people: nobody waits for it.
+    /// Write the generation start times. They are only informational, so no result is reported.
     Note(Notes),
     Other(StoreOperation),
 }
 
-/// What has become of operations.
+/// The results of a batch of operations, each with its ticket.
 pub(super) type Stored = Vec<(Ticket, Result<Bytes, String>)>;
 
-/// The snapshots of a resource.
+/// The event loop's handle to a resource's undo snapshots and their worker thread.
 #[derive(Debug)]
 pub(super) struct SnapshotStore {
     spec: Option<UndoSpec>,
     sender: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
     headers: BTreeMap<Key, SnapshotHeader>,
-    /// When generations of ours began, for each volume.
+    /// The start times of this node's generations, for each volume.
     notes: BTreeMap<usize, Notes>,
 }
 
 impl Drop for SnapshotStore {
-    /// Whoever opens the files next must not meet the thread's last work. A directory that does not answer holds up nobody for
-    /// ever.
+    /// Waits for the worker to finish, so that the next user of the files does not race with it. The wait is bounded,
+    /// in case the directory hangs.
     fn drop(&mut self) {
         self.sender = None;
         let Some(thread) = self.thread.take() else { return };
@@ -96,7 +97,8 @@ impl Drop for SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Looks for what is there, and begins the thread. What was found is for the machine, before anything else.
+    /// Scans the existing snapshots and starts the worker. The replica must receive the returned events before any
+    /// others.
     pub(super) fn open(spec: Option<UndoSpec>, settings: &Settings, post: &Post) -> (Self, Vec<Event>) {
         let Some(undo) = &spec else {
             let (headers, notes) = (BTreeMap::new(), BTreeMap::new());
@@ -130,7 +132,8 @@ impl SnapshotStore {
         (Self { spec, sender, thread, headers, notes }, events)
     }
 
-    /// Begins an operation; ends in `Event::Stored`. One that can never begin ends at once.
+    /// Queues an operation, which completes with `Event::Stored`. Returns that event directly if the operation cannot
+    /// be queued.
     pub(super) fn submit(
         &mut self,
         settings: &Settings,
@@ -156,7 +159,8 @@ impl SnapshotStore {
         (!is_sent).then_some(Event::Stored { ticket, result: Err(reason) })
     }
 
-    /// Notes when a generation of ours began. It is known at once; nobody waits until it is written down.
+    /// Records the start time of a local generation. The returned event has it immediately, and the file is written in
+    /// the background.
     pub(super) fn note_generation(
         &mut self,
         settings: &Settings,
@@ -174,13 +178,13 @@ impl SnapshotStore {
         Some(event)
     }
 
-    /// What a snapshot is of, and until when it is kept, seconds since 1970.
+    /// Returns a snapshot's header, and its expiry time in seconds since 1970.
     pub(super) fn about(&self, volume: usize, number: u64) -> Option<(&SnapshotHeader, u64)> {
         let header = self.headers.get(&(volume, number))?;
         Some((header, header.created.saturating_add(self.spec.as_ref()?.retention.as_secs())))
     }
 
-    /// Snapshots that have come to their age, and how long the next one has left.
+    /// Returns the expired snapshots, and the time until the next one expires.
     pub(super) fn expired(&self) -> (Vec<Key>, Option<Duration>) {
         let now = seconds_now();
         let ends = self.headers.keys().filter_map(|key| Some((*key, self.about(key.0, key.1)?.1)));
@@ -201,7 +205,7 @@ fn noted(volume: usize, notes: &Notes) -> Event {
     Event::GenerationsNoted { volume, began: notes.began().to_vec() }
 }
 
-/// Seconds since 1970.
+/// Returns the current time in seconds since 1970.
 pub(super) fn seconds_now() -> u64 {
     clock::time_of_day().as_secs()
 }
@@ -221,7 +225,7 @@ fn header(settings: &Settings, volume: usize, facts: &SnapshotFacts) -> Snapshot
     }
 }
 
-/// Makes durable which files there are.
+/// Syncs a directory, so that file creations, renames and deletions are durable.
 fn sync_names(directory: &Path) -> io::Result<()> {
     std::fs::File::open(directory)?.sync_all()
 }
@@ -231,14 +235,14 @@ fn no_room(directory: &Path, reserve_bytes: u64) -> String {
     format!("{directory} would have less than the reserved {mebibytes} MiB free (split-brain-undo-reserve)")
 }
 
-/// The thread.
+/// The state of the thread that reads and writes the snapshot files.
 struct Worker {
     directory: PathBuf,
     stores: BTreeMap<Key, StoreFile>,
     post: Post,
-    /// What is left free.
+    /// The space that must stay free on the file system.
     reserve_bytes: u64,
-    /// What may be taken besides, as far as is known of it: looked up with each batch.
+    /// The free space beyond the reserve. It is measured again for each batch.
     room_bytes: u64,
 }
 
@@ -246,7 +250,7 @@ impl Worker {
     fn run(mut self, jobs: &mpsc::Receiver<Job>) {
         while let Ok(first) = jobs.recv() {
             let batch: Vec<Job> = std::iter::once(first).chain(jobs.try_iter().take(BATCH_MAX - 1)).collect();
-            // If nobody listens any more, what was begun is done all the same.
+            // Complete the queued work even if the resource has stopped.
             let stored = self.perform(batch);
             self.post.deliver(Control::Stored(stored));
         }
@@ -319,13 +323,13 @@ impl Worker {
         }
         let path = self.directory.join(file_name(&header.resource, header.volume, key.1));
         let store = StoreFile::create(&path, header)?;
-        // Its name must last as long as what it holds.
+        // The directory entry must be as durable as the file's contents.
         let synced = sync_names(&self.directory);
         self.stores.insert(key, store);
         synced.map_err(text)
     }
 
-    /// A file system that does not say how much it has is taken to have enough.
+    /// Updates `room_bytes`. If the free space cannot be determined, it is assumed to be sufficient.
     fn look_for_room(&mut self) {
         let free = files::free_bytes(&self.directory).unwrap_or(u64::MAX);
         self.room_bytes = free.saturating_sub(self.reserve_bytes);

@@ -1,6 +1,7 @@
-//! When a node went on alone: a few lines of text for each volume. For people; nothing is decided by it.
+//! Records when this node started each generation without its peer, in one small text file per volume. This is only
+//! informational.
 //!
-//! A line is a generation in hexadecimal digits, a blank, and seconds since 1970; the youngest comes last.
+//! Each line has a generation in hexadecimal, a space, and the time in seconds since 1970. The newest line is last.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,10 +9,10 @@ use std::path::PathBuf;
 use crate::io::files;
 use crate::model::generation_id::GenerationId;
 
-/// Lines that are kept.
+/// The number of most recent entries that are kept.
 const NOTES_MAX: usize = 16;
 
-/// What is noted of a volume.
+/// The recorded generation start times of one volume.
 #[derive(Clone, Debug)]
 pub(super) struct Notes {
     path: PathBuf,
@@ -24,7 +25,7 @@ fn parse(line: &str) -> Option<(GenerationId, u64)> {
 }
 
 impl Notes {
-    /// What is there; nothing, if that cannot be read.
+    /// Loads the entries from `path`. An unreadable file counts as empty.
     pub(super) fn load(path: PathBuf) -> Self {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         Self { path, began: text.lines().filter_map(parse).collect() }
@@ -36,12 +37,12 @@ impl Notes {
         self.began.drain(..surplus);
     }
 
-    /// Generations and when each began, the youngest last.
+    /// Returns the generations with their start times, newest last.
     pub(super) fn began(&self) -> &[(GenerationId, u64)] {
         &self.began
     }
 
-    /// Writes them down.
+    /// Writes the entries to their file, and logs any error.
     pub(super) fn store(&self) {
         if let Err(error) = self.write() {
             tracing::warn!(%error, path = %self.path.display(), "cannot record when this node started to run alone");

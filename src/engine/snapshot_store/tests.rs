@@ -1,4 +1,4 @@
-//! A store that is cut off, or damaged behind what was durable, holds what was durable.
+//! Tests that a snapshot file keeps its durable data when it is truncated or damaged after that data.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,10 +35,10 @@ fn header() -> SnapshotHeader {
     }
 }
 
-/// What is done to a store.
+/// One operation on a snapshot file.
 #[derive(Clone, Debug)]
 enum Step {
-    /// So many blocks, the first free ones, filled with a byte.
+    /// Save this many unsaved blocks, filled with this byte.
     Save(u64, u8),
     Mark(u64, bool),
     Seal,
@@ -55,7 +55,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..24)
 }
 
-/// What a store is known to hold.
+/// The expected contents of a snapshot file.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Known {
     blocks: BTreeMap<u64, u8>,
@@ -63,7 +63,7 @@ struct Known {
     is_sealed: bool,
 }
 
-/// Does it; what was known to be durable at which length.
+/// Runs the steps on a new file. Returns the file length and the expected contents after each sync.
 fn play(path: &Path, steps: &[Step]) -> Vec<(u64, Known)> {
     let mut store = StoreFile::create(path, header()).unwrap();
     let (mut known, mut next) = (Known::default(), 5);
@@ -73,7 +73,7 @@ fn play(path: &Path, steps: &[Step]) -> Vec<(u64, Known)> {
             Step::Save(blocks, byte) => {
                 store.save(next, &vec![*byte; *blocks as usize * BLOCK]).unwrap();
                 known.blocks.extend((next..next + blocks).map(|block| (block, *byte)));
-                // Not all neighbours.
+                // Leave some gaps between the runs.
                 next += blocks + u64::from(*byte) % 3;
             }
             Step::Mark(generation, is_clean) => {
@@ -96,7 +96,7 @@ fn play(path: &Path, steps: &[Step]) -> Vec<(u64, Known)> {
     durable
 }
 
-/// It opens with at least what was durable.
+/// Asserts that the file opens with at least the contents `at_least`.
 fn expect(path: &Path, at_least: &Known) {
     let found = StoreFile::open(path).unwrap();
     let Some(store) = found else {
@@ -110,7 +110,7 @@ fn expect(path: &Path, at_least: &Known) {
     }
     let found = saved.values().sum::<u64>() as usize;
     assert!(found >= at_least.blocks.len());
-    // What is there beyond that can be read: it is whole.
+    // Any additional records must be intact and readable.
     for (first, blocks) in saved {
         store.read_sectors(first * 8, blocks * BLOCK as u64).unwrap();
     }
@@ -135,12 +135,12 @@ proptest! {
         let mut bytes = whole[..length].to_vec();
         bytes.extend(&garbage);
         let last = durable.iter().rposition(|(end, _)| *end <= length as u64).unwrap();
-        // How much that was became durable with the sync behind it, if there was one.
+        // The recorded durable length lags by one sync.
         bytes[DURABLE_AT as usize..HEADER_BYTES as usize]
             .copy_from_slice(&encode_durable(durable[last.saturating_sub(1)].0));
         std::fs::write(&path, &bytes).unwrap();
         expect(&path, &durable[last].1);
-        // Torn in its midst, as a power failure may leave it: everything behind the last sync before is anything.
+        // Simulate a power failure by corrupting arbitrary bytes after the last sync.
         let (end, known) = &durable[durable.len() - 1];
         let mut bytes = whole.clone();
         for (at, byte) in bytes.iter_mut().enumerate().skip(*end as usize) {
@@ -150,7 +150,7 @@ proptest! {
         }
         std::fs::write(&path, &bytes).unwrap();
         expect(&path, known);
-        // And it goes on from there.
+        // The recovered file accepts further records.
         let mut store = StoreFile::open(&path).unwrap().unwrap();
         store.save(1 << 16, &[3; BLOCK]).unwrap();
         store.sync().unwrap();
@@ -185,7 +185,8 @@ fn what_is_damaged_is_not_shown() {
     assert!(store.read_sectors(6 * 8, BLOCK as u64).unwrap_err().contains("block 6 is damaged"));
 }
 
-/// A byte anywhere in what was durable: the image is not shorter without a word, and the file is as it was.
+/// Corruption in the durable part must fail `open` and leave the file unchanged, instead of silently shortening the
+/// snapshot.
 #[test]
 fn damage_is_no_torn_end() {
     let directory = tempfile::tempdir().unwrap();
@@ -223,7 +224,7 @@ fn settings() -> Settings {
     }
 }
 
-/// A state directory and the settings of the resource whose snapshots are there.
+/// The test fixture: a state directory for the snapshot files, and its `UndoSpec`.
 struct Files {
     directory: tempfile::TempDir,
     spec: UndoSpec,
@@ -241,7 +242,7 @@ impl Files {
         self.directory.path().join("snapshots").join(name)
     }
 
-    /// A whole one.
+    /// Creates a sealed snapshot file with this number.
     fn make(&self, number: u64) -> PathBuf {
         let path = self.path(&file_name("data", 0, number));
         let mut store = StoreFile::create(&path, SnapshotHeader { created: seconds_now(), ..header() }).unwrap();
@@ -250,7 +251,7 @@ impl Files {
         path
     }
 
-    /// The numbers of those that count, the highest number, and the files that are left.
+    /// Runs the scan. Returns the current snapshots' numbers, the highest number, and the remaining file names.
     fn find(&self) -> (Vec<u64>, Option<u64>, Vec<String>) {
         let Found { stores, last } = find(&self.spec, &settings());
         let entries = std::fs::read_dir(self.path("")).unwrap();
@@ -268,10 +269,10 @@ fn a_snapshot_that_could_not_be_used_once_is_never_taken_for_whole() {
     std::fs::write(&path, [1; 5000]).unwrap();
     let aside = vec!["data.0.3.unusable".to_owned()];
     assert_eq!(files.find(), (vec![], Some(3), aside.clone()));
-    // What was wrong with it passes, and its disk has been written to meanwhile.
+    // The file becomes readable again, but its disk has been written in the meantime.
     std::fs::write(files.path(&aside[0]), whole).unwrap();
     assert_eq!(files.find(), (vec![], Some(3), aside));
-    // In time it goes.
+    // The file is deleted after the retention time.
     let file = std::fs::File::options().write(true).open(files.path("data.0.3.unusable")).unwrap();
     file.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
     assert_eq!(files.find(), (vec![], Some(3), vec![]));
@@ -282,7 +283,7 @@ fn the_youngest_snapshot_counts_and_one_that_it_may_have_replaced_does_not() {
     let files = Files::new();
     (9..=11).for_each(|number| drop(files.make(number)));
     assert_eq!(files.find(), (vec![11], Some(11), vec!["data.0.11.undo".to_owned()]));
-    // Never finished: it has replaced nothing.
+    // An unfinished snapshot does not supersede the older one.
     StoreFile::create(&files.path("data.0.12.undo"), header()).unwrap();
     assert_eq!(files.find(), (vec![11], Some(12), vec!["data.0.11.undo".to_owned()]));
     std::fs::write(files.path("data.0.12.undo"), [1; 5000]).unwrap();
