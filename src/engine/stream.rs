@@ -1,12 +1,12 @@
-//! One connected socket: what has come, what is to leave, and its end.
+//! One connected socket, with its receive buffers, send queue and shutdown.
 //!
 //! ```text
-//!   Open ──end──► Draining ──all sent and a while over, or patience──► Ended ──nothing in flight──► may be dropped
-//!     └─────────────────────────end at once──────────────────────────▲
+//!   Open ──end──► Draining ──all sent and linger over, or timeout──► Ended ──nothing in flight──► may be dropped
+//!     └────────────────────────end at once─────────────────────────▲
 //! ```
 //!
-//! Invariants: at most one receive and one send are in flight; nothing is received after `end`; the descriptor is closed
-//! only when neither is in flight; from `start_tls` on nothing comes in or goes out around the tunnel.
+//! Invariants: at most one receive and one send are in flight. Nothing is received after `end`. The descriptor is
+//! closed only when neither is in flight. After `start_tls`, no data bypasses TLS.
 
 use std::net::Shutdown;
 use std::time::Duration;
@@ -25,35 +25,38 @@ use crate::io::tcp;
 use crate::model::time::Instant;
 use crate::replica::action::Closing;
 
-/// How long the other end may take to read what it is sent before a graceful end.
+/// How long a graceful close waits for the other end to read the remaining data.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long a lingering connection stays open, so that the other end can act on what it has read.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// How long nobody is accepted after accepting failed.
+/// The pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// A send of so few bytes nearly always finds room in its socket, and holds no memory that anybody misses.
+/// The largest quiet send, which is one whose completion does not wake the loop. A send this small nearly always fits
+/// into the socket, and holds little memory.
 const QUIET_BYTES_MAX: usize = 20 << 10;
 
-/// How late the end of such a send is looked at if nothing else happens, and so how late it is tried again if it has found no room.
+/// The longest delay before an idle loop checks a quiet send, and so before it retries one that did not fit into the
+/// socket.
 pub(super) const QUIET_PATIENCE: Duration = Duration::from_millis(10);
 
-/// Why nothing more will be received.
+/// The reason why a stream will receive no more data.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Break {
-    /// It may still read.
+    /// The other end has shut down its sending side. It may still be reading.
     #[error("the other end closed the connection")]
     Closed,
-    /// It is told why, if the stream is drained.
+    /// A TLS error. The other end receives the alert if the stream is drained.
     #[error("TLS: {0}")]
     Tls(std::io::Error),
     #[error(transparent)]
     Socket(#[from] RingError),
 }
 
-/// What a small frame counts when one after the other is taken at once: some hundred of them are a pass, too.
+/// The minimum that each back-to-back receive counts against the budget of a pass, so a pass takes at most a few
+/// hundred small frames.
 const MORE_BYTES_MIN: usize = 2 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,17 +70,17 @@ enum Life {
 pub(super) struct Stream {
     descriptor: Descriptor,
     pub(super) inbox: Inbox,
-    /// As it goes to the socket.
+    /// The bytes for the socket, already encrypted if TLS is active.
     outbox: Outbox,
     tunnel: Option<Box<Tunnel>>,
-    /// The tunnel is with the thread for handshakes.
+    /// Whether the TLS session is currently with the handshake thread.
     is_shaking: bool,
     life: Life,
     is_receiving: bool,
     is_sending: bool,
-    /// Somebody waits for the end of each send.
+    /// Whether the owner needs each send's completion immediately, which rules out quiet sends.
     pub(super) is_awaited: bool,
-    /// When the last send began, if it was short.
+    /// The start time of the last send, if it was short.
     short_send_at: Option<Instant>,
 }
 
@@ -98,28 +101,28 @@ impl Stream {
         }
     }
 
-    /// What is in the outbox leaves as plain text, and nothing after it.
+    /// Starts TLS. Data already in the outbox is sent unencrypted, and all later data is encrypted.
     pub(super) fn start_tls(&mut self, connection: rustls::Connection) {
         self.tunnel = Some(Box::new(Tunnel::new(connection)));
     }
 
-    /// Once its handshake is through.
+    /// Returns the TLS session once its handshake is complete.
     pub(super) fn tunnel(&self) -> Option<&Tunnel> {
         self.tunnel.as_deref().filter(|tunnel| !tunnel.is_handshaking())
     }
 
-    /// Where to put what is to be sent.
+    /// Returns the queue for outgoing data. With TLS, this is the queue before encryption.
     pub(super) fn outbox(&mut self) -> &mut Outbox {
         assert!(!self.is_shaking, "nobody has anything to say before the handshake is through");
         self.tunnel.as_mut().map_or(&mut self.outbox, |tunnel| &mut tunnel.outbox)
     }
 
-    /// Bytes that the socket has not taken.
+    /// Returns the number of queued bytes that the socket has not accepted yet.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.outbox.waiting_bytes() + self.tunnel.as_ref().map_or(0, |tunnel| tunnel.outbox.waiting_bytes())
     }
 
-    /// Whether `pump` would begin a send.
+    /// Whether `pump` would start a send.
     pub(super) fn has_unsent(&self) -> bool {
         !self.is_sending && self.waiting_bytes() > 0
     }
@@ -128,12 +131,12 @@ impl Stream {
         self.life == Life::Open
     }
 
-    /// Whether it may be dropped.
+    /// Whether the stream has ended and has nothing in flight, so it can be dropped.
     pub(super) fn is_over(&self) -> bool {
         self.life == Life::Ended && !self.is_receiving && !self.is_sending && !self.is_shaking
     }
 
-    /// When `pump` must be called at the latest.
+    /// Returns the time by which `pump` must be called again.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self.life {
             Life::Draining { earliest, latest } => Some(if self.outbox.is_empty() { earliest } else { latest }),
@@ -158,11 +161,11 @@ impl Stream {
         }
     }
 
-    /// Begins what can begin. Cheap when there is nothing to do. While the ring is full nothing begins; the completion that
-    /// makes room is followed by another pass.
+    /// Starts a send and a receive if possible, and is cheap otherwise. Nothing starts while the ring is full; the
+    /// completion that frees a slot triggers another pass.
     ///
     /// # Errors
-    /// The ring refuses the operation: the connection is of no use.
+    /// The ring rejects the operation or encryption fails, so the connection is unusable.
     pub(super) fn pump(
         &mut self,
         now: Instant,
@@ -201,14 +204,16 @@ impl Stream {
         Ok(())
     }
 
-    /// Of a send that begins now. Behind a long one the socket may be full; for one that comes alone the timer would cost more than is saved.
+    /// Whether the send that starts now can be quiet. It must be short and closely follow another short one. After a
+    /// long send the socket may be full, and for an isolated send the timer costs more than it saves.
     fn may_be_quiet(&mut self, now: Instant, bytes: usize) -> bool {
         let is_short = bytes <= QUIET_BYTES_MAX && bytes == self.waiting_bytes();
         let before = std::mem::replace(&mut self.short_send_at, is_short.then_some(now));
         is_short && before.is_some_and(|at| now < at + QUIET_PATIENCE) && self.is_open() && !self.is_awaited
     }
 
-    /// A receive ended: the bytes it brought, or why there will be no more. Nothing after `end`.
+    /// Handles a completed receive: appends its data to `out`, and returns an error if the stream has ended. Data is
+    /// discarded after `end`.
     pub(super) fn on_received(
         &mut self,
         completion: Completion,
@@ -244,7 +249,7 @@ impl Stream {
             .and(result)
     }
 
-    /// The same of a receive that has belonged to a handshake.
+    /// Like `on_received`, for data that the handshake thread has processed.
     pub(super) fn on_shaken(&mut self, shaken: Shaken, out: &mut Vec<Bytes>) -> Result<(), Break> {
         (self.tunnel, self.is_shaking) = (Some(shaken.tunnel), false);
         if self.is_open() {
@@ -253,8 +258,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Takes the frames that have come meanwhile, while each receive brings all it asked for. A receive of a single frame
-    /// costs less here than in a pass of the loop of its own.
+    /// Synchronously receives frames that have arrived in the meantime, as long as each receive fills its buffers.
+    /// Receiving a single frame here is cheaper than another pass of the loop.
     fn receive_more(&mut self, out: &mut Vec<Bytes>) -> Result<(), Break> {
         let mut left = CHUNK_BYTES.saturating_sub(out.iter().map(Bytes::len).sum());
         while left >= MORE_BYTES_MIN && self.inbox.was_filled() {
@@ -270,7 +275,7 @@ impl Stream {
         Ok(())
     }
 
-    /// A send ended: how many bytes have left in all.
+    /// Handles a completed send. Returns the total number of bytes sent, before encryption.
     pub(super) fn on_sent(&mut self, completion: &Completion) -> Result<u64, String> {
         self.is_sending = false;
         let total = self.outbox.on_sent();
@@ -284,7 +289,8 @@ impl Stream {
         self.life = Life::Ended;
         self.outbox.clear();
         self.tunnel.iter_mut().for_each(|tunnel| tunnel.outbox.clear());
-        // Wakes what is in flight. It waits for nobody, so where the ring has no room for it it is done here.
+        // The shutdown wakes the operations in flight. It never blocks, so it is done synchronously if the ring is
+        // full.
         let operation = Operation::Shutdown { socket: self.descriptor.clone(), how: Shutdown::Both };
         if ring.push_tagged(operation, Tag::Ignored.encode()).is_err()
             && let Err(error) = tcp::shut_down(&self.descriptor)
@@ -294,8 +300,9 @@ impl Stream {
     }
 }
 
-/// Waits for one connection on a listener, or (after an error that would come again at once, as for want of descriptors)
-/// for a while; either ends in a completion with the tag. False: the ring is full, and it is to be tried again.
+/// Submits an accept on a listener. With `is_late`, submits a pause instead, for an error that would recur immediately,
+/// such as running out of descriptors. Either completes with `tag`. Returns false if the ring is full, and the caller
+/// must retry.
 #[must_use]
 pub(super) fn accept(listener: &Descriptor, is_late: bool, tag: Tag, ring: &mut Ring) -> bool {
     let operation = match is_late {

@@ -1,9 +1,9 @@
-//! What a completion is about: a number that travels through the ring with each operation.
+//! The tag that each ring operation carries, which routes its completion to its owner.
 
 /// The owner of an operation. Numbers have at most 56 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tag {
-    /// Nobody waits for it.
+    /// An operation whose result is ignored.
     Ignored,
     /// The poll on the mailbox.
     Mailbox,
@@ -25,9 +25,9 @@ pub(super) enum Tag {
     NbdSend(u64),
     /// A timer of the loop.
     Alarm(u64),
-    /// Looking for holes in a backing file.
+    /// A search for holes in a backing file.
     Holes,
-    /// The poll on TLS handshakes.
+    /// The poll for finished TLS handshake jobs.
     Handshakes,
 }
 

@@ -1,48 +1,49 @@
-//! What a resource's thread tells the cluster manager: what has changed, and questions.
+//! The events that a resource's thread sends to the cluster manager: state changes and requests.
 
 use super::resource::ResourceLoop;
 use crate::replica::{LostCopy, TenureFacts};
 
-/// A word of a resource to its manager.
+/// An event from a resource to the cluster manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TenureWord {
-    /// This is how it is now.
+    /// The resource's state has changed.
     Facts {
-        /// Which resource.
+        /// The resource name.
         resource: String,
-        /// Everything that matters.
+        /// The current state, as far as the manager needs it.
         facts: TenureFacts,
     },
-    /// A copy lacks what is written from now on. Applications wait until it does not count any more.
+    /// A node's copy will miss all further writes. Application I/O waits until that node is removed from the in-sync
+    /// set.
     Lost {
-        /// Which resource.
+        /// The resource name.
         resource: String,
-        /// The node that has it.
+        /// The node whose copy was lost.
         node: String,
     },
-    /// The copy that was lost last is back, and has missed nothing after all.
+    /// The most recently lost copy has returned without having missed any write.
     Back {
-        /// Which resource.
+        /// The resource name.
         resource: String,
-        /// The node that has it.
+        /// The node whose copy has returned.
         node: String,
     },
-    /// A peer takes nothing under our grant any more.
+    /// A peer no longer accepts data under this node's grant.
     Overtaken {
-        /// Which resource.
+        /// The resource name.
         resource: String,
-        /// The smallest grant whose data it takes.
+        /// The lowest grant epoch whose data the peer accepts.
         floor: u64,
     },
 }
 
 impl ResourceLoop {
-    /// Tells what has changed since the last pass.
+    /// Sends the resource's facts to the manager if they have changed since the last pass.
     pub(super) fn tell_manager(&mut self) {
         let Some(manager) = &self.spec.manager else { return };
         let facts = self.resource.tenure_facts();
         if self.told_manager.as_ref() != Some(&facts) {
-            // One that has gone says nothing more, and the lease ends by itself.
+            // If the manager has stopped, it renews nothing, and the lease expires by itself.
             let _ = manager.send(TenureWord::Facts { resource: self.spec.settings.name.clone(), facts: facts.clone() });
             self.told_manager = Some(facts);
         }

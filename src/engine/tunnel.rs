@@ -1,7 +1,7 @@
-//! TLS around the bytes of one stream, a client's or a peer's.
+//! TLS for one stream, to an NBD client or a peer.
 //!
-//! Invariants: plain text comes out only after the handshake, and so after the other's certificate was judged; what is to be sent is
-//! encrypted a batch at a time, as the socket takes it, so that a long reply does not hold up the loop.
+//! Invariants: plaintext is returned only after the handshake, and so after the other end's certificate was verified.
+//! Outgoing data is encrypted one batch at a time, as the socket accepts it, so a long reply does not block the loop.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Write};
@@ -14,17 +14,17 @@ use rustls::server::ParsedCertificate;
 
 use super::outbox::Outbox;
 
-/// Bytes that are encrypted ahead of the socket: the batch that is being sent, and the next.
+/// The amount of data that is encrypted ahead of the socket: the batch in flight and the next one.
 const AHEAD_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(super) struct Tunnel {
     connection: Connection,
-    /// What is not encrypted yet.
+    /// The outgoing data that is not encrypted yet.
     pub(super) outbox: Outbox,
-    /// The other end has said that nothing more comes.
+    /// Whether the other end has sent `close_notify`.
     pub(super) has_heard_all: bool,
-    /// For each batch that has not left: where it ends among the socket's bytes, and in the plain text.
+    /// For each unsent batch, its end offset in the encrypted stream and in the plaintext.
     ends: VecDeque<(u64, u64)>,
     plain_sent: u64,
 }
@@ -36,7 +36,7 @@ pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'
 
 impl Tunnel {
     pub(super) fn new(mut connection: Connection) -> Self {
-        // It is emptied after each batch.
+        // No limit is needed, because the buffer is emptied after each batch.
         connection.set_buffer_limit(None);
         Self { connection, outbox: Outbox::default(), has_heard_all: false, ends: VecDeque::new(), plain_sent: 0 }
     }
@@ -45,7 +45,8 @@ impl Tunnel {
         self.connection.is_handshaking()
     }
 
-    /// The plain text that received bytes complete. After an error all that is left to do is to close, which tells the other end why.
+    /// Decrypts received bytes, and returns the plaintext of the complete records. After an error the stream must be
+    /// closed, which sends the TLS alert.
     pub(super) fn decrypt(&mut self, mut received: &[u8]) -> io::Result<Bytes> {
         let mut plain = Vec::with_capacity(received.len());
         while !received.is_empty() && self.connection.read_tls(&mut received)? > 0 {
@@ -57,17 +58,17 @@ impl Tunnel {
                 reader.consume(bytes);
             }
         }
-        // Records may be mostly padding, and what is kept is counted by its length.
+        // Shrink the buffer, because records may be mostly padding and memory is accounted by length.
         Ok(plain.into_boxed_slice().into())
     }
 
-    /// Moves on what the socket will soon have room for, and what the handshake has to say.
-    /// If that is all that there will be, says so behind it.
+    /// Encrypts queued data into `socket`, up to `AHEAD_BYTES`, along with any handshake messages. With `is_last`,
+    /// sends `close_notify` after the final data.
     pub(super) fn encrypt(&mut self, socket: &mut Outbox, is_last: bool) -> io::Result<()> {
         while socket.waiting_bytes() < AHEAD_BYTES
             && let Some(batch) = self.outbox.take_batch()
         {
-            // In one piece, or each header would be a record of its own.
+            // Concatenate the batch, or each header would become a separate TLS record.
             self.connection.writer().write_all(&batch.concat())?;
             self.move_records(socket)?;
             self.ends.push_back((socket.total(), self.outbox.on_sent()));
@@ -78,14 +79,14 @@ impl Tunnel {
         self.move_records(socket)
     }
 
-    /// How much plain text has left with so many bytes of the socket's.
+    /// Converts the total of encrypted bytes sent into the total of plaintext bytes sent.
     pub(super) fn on_sent(&mut self, total: u64) -> u64 {
         let left = self.ends.partition_point(|(end, _)| *end <= total);
         self.plain_sent = self.ends.drain(..left).next_back().map_or(self.plain_sent, |(_, plain)| plain);
         self.plain_sent
     }
 
-    /// Whether the other end has shown a certificate that is valid for this name.
+    /// Whether the other end has presented a certificate that is valid for this name.
     pub(super) fn is_from(&self, name: &ServerName<'_>) -> bool {
         self.certificate().is_some_and(|certificate| is_valid_for(certificate, name))
     }

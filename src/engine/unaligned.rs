@@ -1,12 +1,12 @@
-//! Requests that begin or end inside a sector. The machine knows whole ones only.
+//! Handles NBD requests that start or end inside a sector. The replica supports only whole sectors.
 //!
 //! ```text
-//!   a read:   the sectors around it, cut to size
-//!   a write:  wait for the volume's other writes ─► for each edge: read, patch, write ─► the others go on, and so does its middle
+//!   a read:   read the enclosing sectors, then trim
+//!   a write:  wait for the volume's other writes ─► for each edge: read, patch, write ─► release the others, and write the middle
 //! ```
 //!
-//! Invariant: from the read of an edge until its write is answered nothing else changes that volume. That is slow, and rare: file
-//! systems and QEMU's guests write whole sectors, and pay one counter.
+//! Invariant: nothing else modifies the volume between the read of an edge (a partial sector) and the completion of its
+//! write. This is slow but rare. File systems and QEMU guests write whole sectors, which costs only a counter update.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,7 +21,7 @@ use crate::replica::event::{Event, Request, RequestKind};
 
 type Outcome = Result<Vec<Bytes>, RequestError>;
 
-/// New bytes for a part of a sector.
+/// The new bytes for part of one sector, at the start or end of a write.
 #[derive(Debug)]
 pub(super) struct Edge {
     offset: u64,
@@ -29,15 +29,15 @@ pub(super) struct Edge {
     fua: bool,
 }
 
-/// What is to be done besides a request for whole sectors.
+/// The extra work that an unaligned command needs besides its request for whole sectors.
 #[derive(Debug)]
 pub(super) enum Remainder {
-    /// Only these bytes of the read are wanted.
+    /// Return only this byte range of the data read.
     Cut(Range<usize>),
     Edges(Vec<Edge>),
 }
 
-/// Makes a command one of whole sectors, perhaps of none.
+/// Rewrites a command to cover whole sectors, possibly none. Returns the extra work if it was unaligned.
 pub(super) fn align(command: &mut CommandKind) -> Option<Remainder> {
     let bytes = span(command).filter(|bytes| !(bytes.start | bytes.end).is_multiple_of(SECTOR_BYTES))?;
     let start = bytes.start.next_multiple_of(SECTOR_BYTES);
@@ -80,14 +80,14 @@ fn span(command: &CommandKind) -> Option<Range<u64>> {
     }
 }
 
-/// All requests of one volume go through here, and all answers.
+/// Serializes sub-sector writes with a volume's other writes. All of the volume's requests and replies pass through it.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    /// Requests with the machine that are no reads.
+    /// The number of requests in the replica, other than reads.
     running: usize,
-    /// The first one has edges.
+    /// The held requests with their edges, in order. The first one has edges.
     waiting: VecDeque<(Request, Vec<Edge>)>,
-    /// What the machine does for its last edge.
+    /// The replica operation in flight for the first waiting request's last edge.
     step: Option<Step>,
     cuts: BTreeMap<RequestId, Range<usize>>,
 }
@@ -113,7 +113,7 @@ impl Gate {
         self.advance(events);
     }
 
-    /// The answer to what was submitted, if this is the end of it.
+    /// Handles a reply from the replica. Returns the submitted request's final result, or `None` if it has more steps.
     pub(super) fn on_reply(
         &mut self,
         id: RequestId,
@@ -147,7 +147,8 @@ impl Gate {
         answer
     }
 
-    /// The tenure is over, and the next one is to do nothing for it. Those that the machine will not answer.
+    /// Cancels the held requests at the end of a tenure, so that none runs in the next one. Returns the ids of those
+    /// that the replica will not answer.
     pub(super) fn abandon(&mut self) -> Vec<RequestId> {
         self.step = self.step.map(|_| Step::Abandoned);
         self.waiting.drain(usize::from(self.step.is_some())..).map(|(request, _)| request.id).collect()
@@ -171,7 +172,8 @@ impl Gate {
     }
 }
 
-/// Less than a sector goes at either end, and each piece has a whole one.
+/// Trims the data of a widened read to `wanted`. Less than a sector is removed at each end, and every piece has at
+/// least one sector.
 fn cut(mut pieces: Vec<Bytes>, wanted: Range<usize>) -> Vec<Bytes> {
     let excess = pieces.iter().map(Bytes::len).sum::<usize>() - wanted.end;
     let last = pieces.last_mut().expect("no read is empty");
@@ -187,7 +189,8 @@ mod tests {
     use super::*;
     use crate::engine::request_kind;
 
-    /// Submits all at once to a disk that does them in the order of `picks`; the answers.
+    /// Submits all commands at once to a fake disk that completes them in the order given by `picks`. Returns the
+    /// replies.
     fn perform(disk: &mut [u8], commands: Vec<CommandKind>, picks: &[usize], fails: bool) -> Vec<Outcome> {
         let (mut gate, mut events, mut answers) = (Gate::default(), VecDeque::new(), Vec::new());
         let is_read = matches!(commands[0], CommandKind::Read { .. });

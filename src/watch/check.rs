@@ -1,6 +1,7 @@
-//! Questions with the answer yes, or why not: the paths of HTTP, `shimai check`, and HAProxy's agent-check.
+//! Health checks, which either pass or give a reason. The HTTP routes, `shimai check` and HAProxy's agent-check use
+//! them.
 //!
-//! Invariant: what is not known is no. A resource that is down or silent fails every question about it.
+//! Invariant: an unknown state fails. A resource that is down or not responding fails every check about it.
 
 use super::{Report, ResourceReport};
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -20,7 +21,7 @@ pub enum Check {
     Readiness,
 }
 
-/// Each with its name, which is Patroni's where that has one, and when it holds.
+/// Each check with its name and its pass condition. Names match Patroni's where it has the same check.
 pub const NAMES: &[(Check, &str, &str)] = &[
     (Check::Health, "health", "the node is read-write, has quorum and runs the volume's services"),
     (Check::Primary, "primary", "the node is Primary and, in a cluster, holds the lease"),
@@ -34,31 +35,31 @@ pub const NAMES: &[(Check, &str, &str)] = &[
 ];
 
 impl Check {
-    /// By its name.
+    /// Returns the check with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         NAMES.iter().find(|(_, known, _)| *known == name).map(|(check, ..)| *check)
     }
 }
 
-/// What a question is about.
+/// The resource and the lag limit that a check applies to.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scope<'a> {
-    /// `None`: all that are configured for the node.
+    /// The resource to check. `None` means all resources configured for this node.
     pub resource: Option<&'a str>,
-    /// How much a replica may lack.
+    /// The maximum amount that a replica may be out of sync.
     pub lag_bytes: Option<u64>,
 }
 
-/// Text that is no size.
+/// The error for a `lag` value that is not a valid size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("lag must be a number of bytes, kB, MB, GB or TB")]
 pub struct LagError;
 
-/// As Patroni reads it: units are powers of 1024.
+/// Parses a `lag` size into bytes. As in Patroni, units are powers of 1024.
 ///
 /// # Errors
-/// If it is no size below 16 EiB.
+/// The text is not a size below 16 EiB.
 pub fn lag_bytes(text: &str) -> Result<u64, LagError> {
     let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
     let unit = unit.to_ascii_lowercase();
@@ -67,7 +68,7 @@ pub fn lag_bytes(text: &str) -> Result<u64, LagError> {
     digits.parse::<u64>().ok().and_then(|number| number.checked_mul(1 << (10 * power))).ok_or(LagError)
 }
 
-/// Why the answer is no; `None` is yes.
+/// Evaluates a health check. Returns the reason why it fails, or `None` if it passes.
 #[must_use]
 pub fn objection(report: &Report, check: Check, scope: Scope<'_>) -> Option<String> {
     let is_meant = |name: &&String| scope.resource.is_none_or(|only| only == *name);
@@ -121,7 +122,7 @@ fn behind(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
     if resource.links().map(|link| link.replication).min().is_none_or(|state| state < C::Connected) {
         return Some("not connected".into());
     }
-    // Until the bitmaps are exchanged nobody knows how much is missing.
+    // The lag is unknown until the bitmaps have been exchanged.
     let is_known = resource.disk() >= DiskState::Inconsistent
         && resource.links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));
     match (lag_bytes, resource.out_of_sync_kib()) {
@@ -145,8 +146,10 @@ fn unless(holds: bool, words: &str) -> Option<String> {
     (!holds).then(|| words.to_owned())
 }
 
-/// What HAProxy's `agent-check` is told. It keeps what a line does not say, so each says both: whether the server is up, and whether it is
-/// to be used. A standby that is well is in maintenance, and not down.
+/// Returns the reply line for HAProxy's `agent-check`.
+///
+/// HAProxy keeps any state that a line omits, so each line says both whether the server is up and whether to use it. A
+/// healthy Secondary is reported as in maintenance, not as down.
 #[must_use]
 pub fn agent_line(report: &Report, resource: Option<&str>) -> String {
     let ask = |check| objection(report, check, Scope { resource, lag_bytes: None });

@@ -1,7 +1,8 @@
-//! A report in Prometheus' text format, version 0.0.4, and as OpenTelemetry's `ExportMetricsServiceRequest` in JSON (OTLP 1).
+//! Renders a report in the Prometheus text format 0.0.4, and as an OpenTelemetry `ExportMetricsServiceRequest` in JSON
+//! (OTLP 1).
 //!
-//! What begins with `drbd_` has the name, labels and unit that drbd-reactor gives it, so that its dashboards and rules work. A state is one
-//! series for each value, with the metric's name as label.
+//! The `drbd_` metrics have drbd-reactor's names, labels and units, so that its dashboards and rules work. A state has
+//! one series per possible value, with the metric's name as the label name.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -18,7 +19,7 @@ use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::SECTOR_BYTES;
 
-/// Every metric with its meaning. Those that end in `_total` are counters.
+/// The name and help text of every metric. Names that end in `_total` are counters.
 pub const FAMILIES: &[(&str, &str)] = &[
     ("drbd_resource_resources", "Number of resources that are up."),
     ("drbd_resource_role", "This node's role."),
@@ -73,10 +74,10 @@ pub const FAMILIES: &[(&str, &str)] = &[
 /// OTLP's `AGGREGATION_TEMPORALITY_CUMULATIVE`.
 const CUMULATIVE: u8 = 2;
 
-/// Names and values.
+/// A sample's labels, as pairs of name and value.
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// Takes each sample.
+/// A sink that passes each sample's name, labels and value to a callback.
 struct Samples<'a>(&'a mut dyn FnMut(&'static str, Labels<'_>, f64));
 
 impl Samples<'_> {
@@ -97,7 +98,7 @@ impl Samples<'_> {
     }
 }
 
-/// Name, meaning and samples of each family that has some.
+/// Returns the name, help text and encoded samples of each metric that has samples.
 fn families<T>(report: &Report, encode: impl Fn(Labels<'_>, f64) -> T) -> Vec<(&'static str, &'static str, Vec<T>)> {
     let mut found: BTreeMap<&str, Vec<T>> = BTreeMap::new();
     of_node(
@@ -113,7 +114,7 @@ fn is_counter(name: &str) -> bool {
     name.ends_with("_total")
 }
 
-/// What a scrape gets.
+/// Renders a report in the Prometheus text format.
 #[must_use]
 pub fn render(report: &Report) -> String {
     let label = |(name, value): &(&str, &str)| match value.contains(['\\', '"', '\n']) {
@@ -131,7 +132,8 @@ pub fn render(report: &Report) -> String {
     text
 }
 
-/// What a collector gets; `now` is the time since 1970. Counters name no start: theirs is whenever a resource has come up.
+/// Renders a report as an OTLP JSON export request. `now` is the time since 1970. Counters have no start time, because
+/// each restarts whenever its resource comes up.
 #[must_use]
 pub fn export(report: &Report, now: Duration) -> String {
     let attributes = |labels: Labels<'_>| -> Value {

@@ -1,9 +1,10 @@
-//! A node as those see it who watch it: one [`Report`], and what load balancers, Prometheus, SNMP managers and people make of it.
+//! Monitoring: one [`Report`] of a node's state, and its renderings for load balancers, Prometheus, SNMP managers and
+//! operators.
 //!
-//! All are functions of that one value, so they cannot disagree. Nothing here lets anybody write: an answer may be a moment old, and
-//! the replica refuses by itself what it may not do.
+//! All renderings are functions of that one value, so they cannot disagree. They never authorize a write: a report may
+//! be slightly stale, and the replica enforces its own rules.
 //!
-//! Not here: gathering the report, and HTTP (`daemon`).
+//! `daemon` collects the report and serves HTTP.
 
 pub mod check;
 pub mod metrics;
@@ -23,65 +24,66 @@ use crate::control::status::{PeerVolumeStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
 use crate::model::state::{ConnectionState, DiskState};
 
-/// What one node knows at one time. Times of day are counted from 1970.
+/// One node's monitoring data at one point in time. Timestamps count from 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// Of its daemon.
+    /// The daemon's version.
     pub version: String,
-    /// When it was made.
+    /// The time when the report was made.
     pub at_ms: u64,
-    /// The daemon has begun to end.
+    /// Whether the daemon is shutting down.
     pub is_ending: bool,
-    /// Those that are up and answer, by name.
+    /// The resources that are up and responding, sorted by name.
     pub resources: Vec<ResourceReport>,
-    /// Those that are configured here and not up.
+    /// The names of the resources that are configured for this node but not up.
     pub down: Vec<String>,
-    /// Those whose thread does not answer, or has ended.
+    /// The names of the resources whose thread is not responding or has died.
     pub silent: Vec<String>,
-    /// Absent if the node belongs to no cluster. While its manager does not run there is no quorum, and a failure.
+    /// The cluster overview, or `None` if the node is not in a cluster. While the manager is not running, it shows no
+    /// quorum and a failure.
     pub cluster: Option<Overview>,
-    /// The cluster's latest happenings, the oldest first.
+    /// The latest events of the cluster timeline, oldest first.
     pub timeline: Vec<Told>,
-    /// What is not well, the most pressing first.
+    /// The current problems, most urgent first.
     pub warnings: Vec<Warning>,
-    /// When things were last put to the proof.
+    /// The times of the last drill and verifies.
     pub proofs: Proofs,
 }
 
-/// A resource that is up.
+/// The monitoring data of a resource that is up.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResourceReport {
-    /// As `status` has it.
+    /// The resource's status, as the `status` command reports it.
     pub status: ResourceStatus,
-    /// The rest.
+    /// The monitoring data that is not part of the status.
     pub vitals: Vitals,
 }
 
-/// A happening in words.
+/// A cluster timeline event, rendered as text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
-    /// As in `shimai timeline --causes`.
+    /// The event's number, as in `shimai timeline --causes`.
     pub number: u64,
-    /// The number of what has led to it.
+    /// The number of the event that caused this one.
     pub cause: Option<u64>,
-    /// When.
+    /// The time of the event, in seconds since 1970.
     pub at_s: u64,
-    /// What.
+    /// The description of the event.
     pub sentence: String,
 }
 
-/// One thing that is not as it should be, as `shimai why` says it.
+/// One problem, with the explanation that `shimai why` gives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
-    /// A resource, a service, a node or the cluster.
+    /// The affected resource, service, node or cluster.
     pub subject: String,
-    /// What is the case.
+    /// The observed condition.
     pub fact: String,
-    /// Which rule makes of it what it is.
+    /// The rule that explains the condition or its consequence.
     pub rule: String,
-    /// What to type.
+    /// The suggested next command.
     pub command: Option<String>,
 }
 
@@ -91,24 +93,24 @@ impl Warning {
     }
 }
 
-/// What a node remembers across restarts.
+/// The times of the last successful drill and complete verifies, which persist across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Proofs {
-    /// When a whole drill that was run on this node has last passed.
+    /// The time when a complete drill run from this node last passed.
     pub drilled_s: Option<u64>,
-    /// When all blocks were last compared, by `RESOURCE/VOLUME`.
+    /// The time of the last verify that compared all blocks, by `RESOURCE/VOLUME`.
     pub verified_s: BTreeMap<String, u64>,
 }
 
 impl Report {
-    /// Without a cluster nobody is needed for a decision.
+    /// Whether this node has quorum. Always true if it is not in a cluster.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         self.cluster.as_ref().is_none_or(|cluster| cluster.has_quorum)
     }
 
-    /// What is not well beyond the resources that answer.
+    /// Returns the warnings about resources that are down or not responding, and about the cluster.
     #[must_use]
     pub fn warnings_of_node(&self) -> Vec<Warning> {
         let mut found = Vec::new();
@@ -134,12 +136,12 @@ impl Report {
 }
 
 impl ResourceReport {
-    /// Every volume towards every peer.
+    /// Returns the replication status of every volume with every peer.
     pub fn links(&self) -> impl Iterator<Item = &PeerVolumeStatus> {
         self.status.peers.iter().flat_map(|peer| &peer.volumes)
     }
 
-    /// On how many disks in reach the data is current, of the volume that has the fewest.
+    /// Returns the number of reachable UpToDate disks of the volume that has the fewest.
     #[must_use]
     pub fn copies(&self) -> usize {
         let counts = self.status.volumes.iter().map(|volume| {
@@ -150,19 +152,19 @@ impl ResourceReport {
         counts.min().unwrap_or(0)
     }
 
-    /// The worst of this node's disks.
+    /// Returns the worst state among this node's disks.
     #[must_use]
     pub fn disk(&self) -> DiskState {
         self.status.volumes.iter().map(|volume| volume.disk).min().unwrap_or(DiskState::Diskless)
     }
 
-    /// Of all volumes.
+    /// Returns the amount out of sync, summed over all volumes.
     #[must_use]
     pub fn out_of_sync_kib(&self) -> u64 {
         self.links().map(|link| link.out_of_sync_kib).sum()
     }
 
-    /// On any volume.
+    /// Whether any volume has an unresolved split brain.
     #[must_use]
     pub fn is_split_brain(&self) -> bool {
         self.vitals.volumes.iter().any(|volume| volume.is_split_brain)

@@ -1,4 +1,5 @@
-//! `shimai runbook`: what to type when, with the names of this installation, as Markdown to be kept where the cluster is not needed to read it.
+//! `shimai runbook`: a Markdown guide to the commands for each situation, with this installation's names. It should be
+//! stored where it is readable without the cluster.
 
 use super::{Report, ResourceReport};
 
@@ -73,7 +74,7 @@ Compare both disks with `shimai verify {resource}`, and test a restore from back
     shimai status {resource} --statistics
 ";
 
-/// The runbook of the node. Lines that are indented can be typed at any time.
+/// Renders the node's runbook. The indented commands can be run at any time.
 #[must_use]
 pub fn render(report: &Report) -> String {
     let mut text = "# Runbook of {node}\n\nIn any incident, check the status first:\n\n    shimai top -1\n".to_owned();

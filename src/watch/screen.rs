@@ -1,4 +1,5 @@
-//! `shimai top`: the status page as lines of text. What matters most comes first, since a terminal ends somewhere.
+//! `shimai top`: the status page as lines of text. The most important lines come first, because the terminal may cut
+//! off the rest.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,21 +8,21 @@ use crate::cluster::isolation::UNKNOWN;
 use crate::control::status::SyncStatus;
 use crate::control::vitals::Traffic;
 
-/// Looks that a plot shows.
+/// The number of samples in a plot.
 const HISTORY: usize = 16;
-/// Happenings that are shown.
+/// The number of timeline events shown.
 const TIMELINE: usize = 10;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// Remembers the counters of the last looks, of which rates are made.
+/// The renderer of `shimai top`. It keeps the counters of recent reports in order to compute rates.
 #[derive(Debug, Default)]
 pub struct Screen {
-    /// By resource: when, reads, writes.
+    /// The recent samples of each resource: the time, and the read and write counters.
     looks: BTreeMap<String, VecDeque<(u64, [Traffic; 2])>>,
 }
 
 impl Screen {
-    /// The lines for the next report.
+    /// Adds a report to the history, and returns the lines to display.
     pub fn draw(&mut self, report: &Report) -> Vec<String> {
         let health = match report.warnings.len() {
             0 => "all is well".to_owned(),
@@ -46,7 +47,7 @@ impl Screen {
             let cause = told.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
             lines.push(format!("{}  #{}{cause}  {}", time(told.at_s), told.number, told.sentence));
         }
-        // Agents and peers have a say in these words, and none in the terminal's state.
+        // This text partly comes from agents and peers, which must not be able to send terminal escape sequences.
         lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
     }
 }

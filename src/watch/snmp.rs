@@ -1,6 +1,6 @@
-//! A report as the objects of `SHIMAI-MIB`, and the answers of snmpd's `pass_persist` (snmpd.conf(5)).
+//! Presents a report as `SHIMAI-MIB` objects, and answers snmpd's `pass_persist` requests (snmpd.conf(5)).
 //!
-//! The rows of the table are indexed by the resource's name, so that a row stays the same resource when others come and go.
+//! Table rows are indexed by resource name, so a row keeps its identity when other resources are added or removed.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,13 +8,14 @@ use std::ops::Bound;
 use super::Report;
 use super::check::{Check, Scope, objection};
 
-/// `shimaiObjects`.
+/// The OID of `shimaiObjects`.
 const ROOT: [u32; 11] = [1, 3, 6, 1, 4, 1, 8072, 9999, 9999, 7789, 1];
 
-/// SNMP allows 128 numbers in an identifier; a resource with a longer name has no row.
+/// The longest resource name that gets a table row, because an SNMP OID has at most 128 components.
 const NAME_BYTES_MAX: usize = 100;
 
-/// The lines that answer `get` or `getnext`. Without a report the one object is that the daemon does not answer.
+/// Returns the reply lines for a `get` or `getnext` of `identifier`. Without a report, the only object says that the
+/// daemon is not responding.
 #[must_use]
 pub fn answer(report: Option<&Report>, wants_next: bool, identifier: &str) -> String {
     let objects = objects(report);

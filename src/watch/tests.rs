@@ -1,4 +1,4 @@
-//! States of a node, and what each watcher makes of them.
+//! Tests of the health checks, metrics and `top` for various node states.
 
 use super::check::{Check, NAMES, Scope, agent_line, lag_bytes, objection};
 use super::*;

@@ -1,4 +1,4 @@
-//! One node without its peer.
+//! End-to-end tests of one node without its peer.
 
 use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
@@ -111,7 +111,7 @@ fn a_volume_is_attached_once_and_only_one_daemon_has_it() {
     disk.wait_for_lock(std::time::Duration::from_secs(100)).unwrap();
 }
 
-/// The lock stands for a disk that does not answer.
+/// Holding the disk's lock simulates a hung disk.
 #[test]
 fn a_disk_that_is_still_being_opened_says_so_and_can_be_let_go() {
     let node = Node::new(0, addresses());
@@ -198,7 +198,7 @@ fn what_was_acknowledged_is_there_after_a_crash() {
 fn a_client_that_does_not_read_its_replies_is_not_read_from() {
     let node = primary();
     let mut client = node.open("data").unwrap();
-    // 8 GiB of replies, if anybody made them.
+    // This requests 8 GiB of replies, which the server must not buffer.
     client.ask_without_listening(1024, 8 << 20);
     let mut other = node.open("data").unwrap();
     other.write(0, &[1; 4096], false).unwrap();
@@ -270,19 +270,19 @@ fn one_host_does_not_take_all_places() {
 fn who_has_closed_its_half_is_answered_and_then_let_go() {
     let node = primary();
     let mut client = node.open("data").unwrap();
-    // More than a socket holds.
+    // The replies exceed the socket's buffer.
     client.ask_without_listening(64, 64 << 10);
     client.close_own_half();
     assert_eq!(client.listen(64), 64);
     node.wait("the volume is closed", |_| node.command(Command::Secondary).is_ok());
 }
 
-/// What the kernel's table of connections says of the server's ends: `02` is a running keepalive.
+/// Returns the timer field from `/proc/self/net/tcp` for each established server-side socket. `02` means keepalive.
 fn timers(server: SocketAddr) -> Vec<String> {
     let table = std::fs::read_to_string("/proc/self/net/tcp").unwrap();
     let place = format!("0100007F:{:04X}", server.port());
     let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    // Number, own address, the other's, state (01: established), queues, timer.
+    // The columns are: slot, local address, remote address, state (01 is established), queues, timer.
     rows.filter(|row| row[1] == place && row[3] == "01").map(|row| row[5][..2].to_owned()).collect()
 }
 
@@ -313,7 +313,7 @@ fn a_client_that_vanishes_leaves_nothing_behind() {
     node.stop().unwrap();
 }
 
-/// Where a node listens that also listens on TCP.
+/// Returns the NBD TCP address of a node that listens on TCP as well.
 fn tcp_place(node: &Node) -> SocketAddr {
     let places = node.status().volumes.remove(0).nbd;
     places[1].strip_prefix("nbd://").and_then(|uri| uri.strip_suffix("/data")).unwrap().parse().unwrap()
@@ -345,13 +345,13 @@ fn who_dials_a_node_that_is_stand_alone_is_refused() {
         assert!(is_refused(), "nobody is looked for");
         node.command(Command::Connect { discard_my_data: false, without_undo: false }).unwrap();
         node.wait("listening", |_| !is_refused());
-        // The machine has answered before the thread's next pass, which closes the listener, is over.
+        // The replica replies before the loop's next pass closes the listener, so wait for that.
         node.command(Command::Disconnect { force: false }).unwrap();
         node.wait("refusing", |_| is_refused());
     }
 }
 
-/// A superblock as another program left it, on the disk of a node.
+/// Writes a superblock and an empty activity log to the node's disk, as another program might have left them.
 fn plant(node: &Node, bytes_per_bit: u32, max_peers: u32, change: impl FnOnce(&mut Superblock)) -> Layout {
     let (place, bytes) = (Placement::Internal, std::fs::metadata(node.disk()).unwrap().len());
     let layout =

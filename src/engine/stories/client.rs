@@ -1,4 +1,4 @@
-//! An NBD client that waits for each answer.
+//! A blocking NBD client for tests.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -15,13 +15,13 @@ pub(super) struct NbdClient {
     socket: UnixStream,
     client: Client,
     cookie: u64,
-    /// Answers that came together with one that was told.
+    /// Replies that have been received but not yet returned.
     early: Vec<ClientEvent>,
     pub(super) bytes: u64,
 }
 
 impl NbdClient {
-    /// Opens an export; the server's words if it refuses.
+    /// Opens an export over a Unix socket. Returns the server's message if it refuses.
     pub(super) fn open(path: &Path, export: &str) -> Result<Self, String> {
         Self::over(UnixStream::connect(path).map_err(|error| error.to_string())?, export)
     }
@@ -29,7 +29,7 @@ impl NbdClient {
     /// As `open`, over TCP.
     pub(super) fn open_tcp(address: SocketAddr, export: &str) -> Result<Self, String> {
         let socket = TcpStream::connect(address).map_err(|error| error.to_string())?;
-        // A stream is a stream: only its reads and writes are used.
+        // Wrapping a TCP socket as a `UnixStream` works, because only reads and writes are used.
         Self::over(OwnedFd::from(socket).into(), export)
     }
 
@@ -69,7 +69,7 @@ impl NbdClient {
         self.ask(|client, cookie, out| client.zeroes(cookie, offset, bytes, false, false, out))
     }
 
-    /// Many writes in flight at once, each with contents of its own; the number of those that succeeded.
+    /// Sends many concurrent writes, each with its own contents. Returns the number that succeeded.
     pub(super) fn write_each(&mut self, offsets: &[u64], contents: impl Fn(usize) -> Vec<u8>) -> usize {
         let mut out = BytesMut::new();
         for (index, offset) in offsets.iter().enumerate() {
@@ -84,12 +84,12 @@ impl NbdClient {
         done
     }
 
-    /// As `write_each`, all alike.
+    /// As `write_each`, with the same payload for every write.
     pub(super) fn write_many(&mut self, offsets: &[u64], payload: &[u8]) -> usize {
         self.write_each(offsets, |_| payload.to_vec())
     }
 
-    /// Asks for more than it will ever read.
+    /// Sends `reads` read requests without reading their replies.
     pub(super) fn ask_without_listening(&mut self, reads: u64, bytes: u32) {
         let mut out = BytesMut::new();
         for _ in 0..reads {
@@ -99,18 +99,18 @@ impl NbdClient {
         self.socket.write_all(&out).unwrap();
     }
 
-    /// Says nothing more, and still listens.
+    /// Shuts down the sending side, and keeps the receiving side open.
     pub(super) fn close_own_half(&self) {
         self.socket.shutdown(std::net::Shutdown::Write).unwrap();
     }
 
-    /// Takes so many answers; how many were successes.
+    /// Reads `answers` replies, and returns the number of successful ones.
     pub(super) fn listen(&mut self, answers: u64) -> u64 {
         let answers = (0..answers).map(|_| self.next_event().unwrap());
         answers.filter(|event| matches!(event, ClientEvent::Reply { result: Ok(_), .. })).count() as u64
     }
 
-    /// Sends the beginning of a write and vanishes.
+    /// Sends only part of a write, and then closes the connection.
     pub(super) fn vanish_in_a_write(mut self) {
         self.cookie += 1;
         let mut out = BytesMut::new();

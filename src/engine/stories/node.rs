@@ -1,4 +1,4 @@
-//! A node of a story: a temporary directory with a disk, and the resource `data` with one volume on it.
+//! A test node: a temporary directory with a disk file, and the resource `data` with one volume on it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,12 +22,12 @@ use crate::replica::event::Command;
 use crate::replica::refusal::Refusal;
 use crate::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 
-/// Of these nodes.
+/// The NBD connection limit of the test nodes.
 pub(super) const NBD_CLIENTS_MAX: usize = 128;
 
 const DISK_BYTES: u64 = 16 << 20;
 
-/// How long a story waits for what must come; a busy machine's disk may stall for half a minute.
+/// The timeout for an expected event. A busy machine's disk may stall for half a minute.
 const PATIENCE: Duration = Duration::from_secs(100);
 
 pub(super) struct Node {
@@ -36,7 +36,7 @@ pub(super) struct Node {
     pub(super) handle: ResourceHandle,
 }
 
-/// Addresses of two nodes, which no other story and no other process of this moment has.
+/// Returns loopback addresses for two nodes that no other running test or process uses.
 pub(super) fn addresses() -> [SocketAddr; 2] {
     static STORIES: AtomicU8 = AtomicU8::new(0);
     let story = STORIES.fetch_add(1, Ordering::Relaxed);
@@ -45,12 +45,12 @@ pub(super) fn addresses() -> [SocketAddr; 2] {
 }
 
 impl Node {
-    /// Node number 0 or 1 of a pair, with fresh metadata, running, not attached.
+    /// Starts node 0 or 1 of a pair, with fresh metadata and its disk not yet attached.
     pub(super) fn new(number: u8, addresses: [SocketAddr; 2]) -> Self {
         Self::tuned(number, addresses, |_| ())
     }
 
-    /// As `new`, configured otherwise.
+    /// As `new`, with the specification modified by `tune`.
     pub(super) fn tuned(number: u8, addresses: [SocketAddr; 2], tune: impl FnOnce(&mut ResourceSpec)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let disk = directory.path().join("disk");
@@ -64,7 +64,7 @@ impl Node {
         Self { directory, spec, handle }
     }
 
-    /// Ends the thread without a word, and starts it again.
+    /// Simulates a crash: stops the thread immediately, and starts it again.
     pub(super) fn crash(&mut self) {
         self.stop_now();
         self.start();
@@ -93,7 +93,7 @@ impl Node {
         self.ask(|answer| self.handle.command(command, answer).map(|_| ()).unwrap())
     }
 
-    /// Exports what is kept of a lost split brain.
+    /// Exports the volume's undo snapshot.
     pub(super) fn show_undo(&self) -> Result<(), Refusal> {
         self.ask(|answer| self.handle.undo(0, true, answer).unwrap())
     }
@@ -114,7 +114,7 @@ impl Node {
         receiver.recv_timeout(PATIENCE).unwrap()
     }
 
-    /// Asks until the status is as wanted.
+    /// Polls the status until `is_so` holds. Panics after `PATIENCE`.
     pub(super) fn wait(&self, what: &str, is_so: impl Fn(&ResourceStatus) -> bool) {
         let deadline = Instant::now() + PATIENCE;
         loop {

@@ -1,4 +1,4 @@
-//! Two nodes and the link between them.
+//! End-to-end tests of two nodes and their replication link.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,7 +41,7 @@ fn connected_as(tune: impl Fn(&mut ResourceSpec)) -> [Node; 2] {
     nodes
 }
 
-/// As `connected`, the first node Primary, and everything transferred.
+/// As `connected`, with the first node Primary and the initial resync complete.
 fn in_sync() -> [Node; 2] {
     in_sync_with(|_| ())
 }
@@ -50,7 +50,7 @@ fn in_sync_with(tune: impl Fn(&mut PeerSettings)) -> [Node; 2] {
     filled(connected(tune))
 }
 
-/// The first one becomes Primary, and everything is transferred.
+/// Force-promotes the first node, and waits for the initial resync.
 fn filled(nodes: [Node; 2]) -> [Node; 2] {
     nodes[0].command(Command::Primary { force: true }).unwrap();
     for node in &nodes {
@@ -59,7 +59,7 @@ fn filled(nodes: [Node; 2]) -> [Node; 2] {
     nodes
 }
 
-/// Both disks hold the same data.
+/// Asserts that both disks hold the same data.
 fn assert_equal(nodes: &[Node; 2]) {
     let bytes = nodes[0].status().volumes[0].size_sectors as usize * 512;
     let images = nodes.each_ref().map(|node| std::fs::read(node.disk()).unwrap());
@@ -88,7 +88,7 @@ fn two_blank_disks_are_declared_equal_as_soon_as_one_sees_the_other() {
         node.attach().unwrap();
         node.command(CONNECT).unwrap();
     }
-    // The other one may not have finished its handshake yet.
+    // The other node may not have finished its handshake yet.
     nodes[0].command(Command::WaitConnect).unwrap();
     nodes[0].command(Command::NewCurrentUuid { volume: 0, clear_bitmap: true }).unwrap();
     for node in &nodes {
@@ -130,7 +130,7 @@ fn what_a_node_missed_is_made_up_for_when_it_is_back() {
     nodes[1].command(Command::Disconnect { force: false }).unwrap();
     let mut client = nodes[0].open("data").unwrap();
     client.write(1 << 20, &vec![6; 1 << 20], false).unwrap();
-    // Whoever was left looks for its peer by itself, unless it was told to stand alone.
+    // The first node may be reconnecting already, or may have become StandAlone, so ignore the result.
     let _ = nodes[0].command(CONNECT);
     nodes[1].command(CONNECT).unwrap();
     for node in &nodes {
@@ -173,7 +173,8 @@ fn a_crashed_primary_is_followed_and_comes_back() {
     assert_equal(&nodes);
 }
 
-/// The second node has lost a split brain, and keeps for so long what it had in the first folder.
+/// Returns a state directory and a pair whose second node has lost a split brain. Its undo snapshot is kept in that
+/// directory for `retention`.
 fn after_a_loss(retention: Duration) -> (tempfile::TempDir, [Node; 2]) {
     let state = tempfile::tempdir().unwrap();
     let nodes = filled(connected_as(|spec| {
@@ -225,7 +226,7 @@ fn a_snapshot_that_cannot_be_read_holds_up_no_disk_and_is_not_shown_later() {
         let [aside] = snapshots_of_the_loser(&state).try_into().expect("it is kept");
         assert_eq!(aside, path.with_extension("unusable"));
         nodes[1].stop_now();
-        // The second time it could be read.
+        // Make the file readable again for the second round.
         std::fs::write(&aside, &whole).unwrap();
     }
     assert_equal(&nodes);
@@ -236,7 +237,7 @@ fn overlapping_writes_in_flight_leave_the_same_data_on_both() {
     let nodes = in_sync();
     let mut clients = [nodes[0].open("data").unwrap(), nodes[0].open("data").unwrap()];
     for round in 0..8 {
-        // 128 writes to 16 blocks, some of them across a border.
+        // 128 writes to 16 blocks, some of them across a block boundary.
         let offsets: Vec<u64> = (0..128).map(|index| (index * 5 + round) % 16 * 4096 + index % 3 * 512).collect();
         for (number, client) in clients.iter_mut().enumerate() {
             let contents = |index: usize| vec![(index * 2 + number) as u8 ^ round as u8; 4096];
@@ -247,7 +248,7 @@ fn overlapping_writes_in_flight_leave_the_same_data_on_both() {
     assert_equal(&nodes);
 }
 
-/// Writes of all kinds and a resync, between nodes configured like this.
+/// Checks that all kinds of writes and a resync replicate, with the peer settings modified by `tune`.
 fn check_replicates(tune: impl Fn(&mut PeerSettings)) {
     let nodes = in_sync_with(tune);
     let mut client = nodes[0].open("data").unwrap();
@@ -268,7 +269,7 @@ fn check_replicates(tune: impl Fn(&mut PeerSettings)) {
     assert_equal(&nodes);
 }
 
-/// Nothing is under way.
+/// Whether no I/O is in flight on the disk or the link.
 fn is_quiet(status: &ResourceStatus) -> bool {
     let (volume, peer) = (&status.volumes[0], &status.peers[0]);
     let there = &peer.volumes[0];
