@@ -1,4 +1,4 @@
-//! The two books of a volume: the activity log (what may differ after a crash) and the bitmap (what differs).
+//! Benchmarks of a volume's activity log (what may differ after a crash) and bitmap (what differs).
 
 #![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
 
@@ -10,15 +10,15 @@ use shimai::activity_log::{ActivityLog, Begin};
 use shimai::bitmap::{Bitmap, PAGE_BYTES};
 use shimai::model::units::{BlockIndex, ExtentIndex};
 
-/// DRBD's default.
+/// The number of activity log slots: DRBD's default `al-extents`.
 const SLOTS: u16 = 1237;
-/// Blocks of 1 TiB.
+/// The number of 4 KiB blocks in 1 TiB.
 const BLOCKS: u64 = 1 << 28;
-/// Words of a page of the bitmap, and pages of 1 TiB.
+/// The number of 64-bit words in a bitmap page. `PAGES` is the number of bitmap pages for 1 TiB.
 const PAGE_WORDS: usize = PAGE_BYTES / size_of::<u64>();
 const PAGES: u64 = BLOCKS / (8 * PAGE_BYTES as u64);
 
-/// Begins and ends a write in a cold extent, with the record that names it.
+/// Begins and completes a write in an inactive extent, including the log record that activates it.
 fn begin_cold(log: &mut ActivityLog, extent: ExtentIndex, admitted: &mut Vec<u64>) {
     if log.begin(0, extent, extent) == Begin::Queued {
         black_box(log.next_record().expect("a request waits"));
@@ -51,7 +51,7 @@ fn activity_log(criterion: &mut Criterion) {
     });
 }
 
-/// Every 1000th block.
+/// Returns a bitmap with every 1000th block set.
 fn scattered() -> Bitmap {
     let mut bitmap = Bitmap::new(BLOCKS, 1);
     (0..BLOCKS).step_by(1000).for_each(|block| {
@@ -100,8 +100,8 @@ fn bitmap(criterion: &mut Criterion) {
     });
 }
 
-/// The time for `count` merges of a page, one page after the other through the whole bitmap. Every merge sets bits: what
-/// the last round set is cleared before the next, outside the time.
+/// Times `count` page merges, in page order through the whole bitmap. The bitmap is cleared between rounds, outside the
+/// timing, so that every merge sets bits.
 fn merge(bitmap: &mut Bitmap, count: u64) -> Duration {
     let bytes = vec![0x11; PAGE_BYTES];
     let mut elapsed = Duration::ZERO;

@@ -1,6 +1,7 @@
-//! A resource's whole way, kernel included: an NBD client on a unix socket, 32 requests of 4 KiB in flight, and a file.
+//! End-to-end benchmark of one resource, kernel included: an NBD client on a unix socket keeps 32 requests of 4 KiB in
+//! flight to a file-backed volume.
 //!
-//! Client and server share the machine, so this is not what a client elsewhere would see; for the server's own cost see
+//! Client and server share the machine, so a remote client would see other figures. For the server's own cost see
 //! `cargo xtask bench peers`.
 
 #![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
@@ -28,12 +29,12 @@ use tokio::sync::broadcast;
 
 /// Size of the file.
 const DISK_BYTES: usize = 64 << 20;
-/// Blocks that are used.
+/// The number of 4 KiB blocks that requests are spread over.
 const BLOCKS: u64 = 8192;
 /// Requests in flight.
 const DEPTH: u64 = 32;
 
-/// A Primary whose peer is not there.
+/// A Primary without a connected peer.
 struct Server {
     folder: tempfile::TempDir,
     handle: ResourceHandle,
@@ -41,7 +42,7 @@ struct Server {
 
 impl Server {
     fn new(direct: bool) -> Self {
-        // Beside the build, which is on a disk; the folder for temporary files may be memory.
+        // Use the build directory, which is on a disk. The temporary directory may be a tmpfs.
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the build's folder takes files");
         let data = folder.path().join("disk");
         std::fs::write(&data, vec![0x5a; DISK_BYTES]).expect("there is room");
@@ -87,7 +88,7 @@ impl Server {
     }
 }
 
-/// A client that keeps its requests in flight.
+/// An NBD client that keeps `DEPTH` requests in flight.
 struct Load {
     socket: UnixStream,
     client: Client,
@@ -118,7 +119,7 @@ impl Load {
         self.client.handle(&mut self.events).expect("a good server");
     }
 
-    /// So many requests, with `DEPTH` in flight until the last ones.
+    /// Completes `requests` reads or writes, with up to `DEPTH` in flight.
     fn run(&mut self, requests: u64, is_write: bool) {
         let (mut begun, mut ended) = (0, 0);
         while ended < requests {

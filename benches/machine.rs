@@ -1,8 +1,8 @@
-//! A request's way through the machine alone: no kernel, disks and links that answer at once. Time, and how often memory
-//! is allocated.
+//! Measures time and allocations per request in the replication state machine alone. No kernel is involved: disks and
+//! links complete immediately.
 //!
-//! The requests of one pass are begun together, as they come from one receive, and then everything that follows is
-//! handled in order.
+//! The requests of one pass are submitted together, as if from one receive. All resulting events are then handled in
+//! order.
 
 #![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
 
@@ -31,7 +31,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Size of each node's disk.
 const DISK_BYTES: usize = 16 << 20;
-/// Blocks that are written, in two extents.
+/// The number of blocks that requests are spread over. They span two extents.
 const BLOCKS: u64 = 2048;
 /// Requests of one pass.
 const DEPTH: u64 = 32;
@@ -45,7 +45,7 @@ struct Node {
     sent: [u64; 3],
 }
 
-/// One or two nodes. Socket number n of one is connected with number n of the other.
+/// One or two in-memory nodes. Socket n of one node is connected to socket n of the other.
 struct World {
     nodes: Vec<Node>,
     events: VecDeque<(usize, Event)>,
@@ -53,14 +53,14 @@ struct World {
     now: Instant,
     next_socket: u64,
     replies: u64,
-    /// Events that machines have handled.
+    /// The number of events that the state machines have handled.
     handled: u64,
     payload: Bytes,
     position: u64,
 }
 
 impl World {
-    /// The first node is Primary; if there are two, both have the same data.
+    /// Creates `nodes` nodes with the first as Primary, and waits until all disks are UpToDate.
     fn new(nodes: u8) -> Self {
         let mut world = Self {
             nodes: (0..nodes).map(Node::new).collect(),
@@ -81,7 +81,7 @@ impl World {
             discard_zeroes: true,
             remembered: None,
         };
-        // The second node first: it has to listen when the first one dials.
+        // Start the second node first: it must be listening when the first one connects.
         for node in (0..world.nodes.len()).rev() {
             world.command(node, Command::Attach { volume: 0, facts });
             world.command(node, Command::Connect { discard_my_data: false, without_undo: false });
@@ -104,7 +104,7 @@ impl World {
         self.settle();
     }
 
-    /// One pass of writes, to the end of all of them.
+    /// Runs one pass of writes to completion.
     fn write(&mut self) {
         self.pass(|world, start| RequestKind::Write { start, payload: world.payload.clone(), fua: false });
     }
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// The first node connects, twice; the second one only listens.
+    /// Handles a connection attempt. Only the first node's first two attempts succeed; the second node only listens.
     fn dial(&mut self, node: usize, peer: usize) {
         if node == 0 && self.nodes.len() == 2 && self.next_socket < 3 {
             let socket = SocketId(self.next_socket);
@@ -222,7 +222,7 @@ fn requests(criterion: &mut Criterion) {
         let count = (change.allocations + change.reallocations) as f64 / (PASSES * DEPTH) as f64;
         let per_request = events as f64 / DEPTH as f64;
         println!("{name}: {count:.2} allocations a request, {per_request:.2} events a request on all nodes");
-        // Elements are events that a machine has handled.
+        // Throughput is counted in events handled by the state machines.
         group.throughput(Throughput::Elements(events));
         group.bench_function(name, |bencher| bencher.iter(|| pass(&mut world)));
     }

@@ -1,4 +1,4 @@
-//! Packets of the replication link: to bytes and back.
+//! Benchmarks of encoding and decoding replication packets.
 
 #![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
 
@@ -46,7 +46,7 @@ fn encode(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A chunk with a batch of the packet.
+/// Returns `BATCH` encoded copies of `packet` as one chunk.
 fn stream_of(packet: &Packet) -> Bytes {
     let mut stream = BytesMut::new();
     for _ in 0..BATCH {

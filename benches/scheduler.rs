@@ -1,7 +1,7 @@
-//! How long a decision takes, for clusters of growing size: when nothing is known yet, and when a node is lost.
+//! Measures scheduling time for clusters of growing size, before any probe and after a node is lost.
 //!
-//! The time should grow with the number of nodes times that of services, as the number of things to do does. The table beside
-//! the limit shows where it does not.
+//! The time should grow with nodes times services, like the number of actions. The printed table shows each time next
+//! to its limit.
 
 #![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
 
@@ -19,16 +19,16 @@ use shimai::cluster::score::Score;
 use shimai::cluster::state::{ClusterState, Entry, Incarnation, LeaderId};
 use shimai::cluster::status::{Moment, Record};
 
-/// Nodes and services.
+/// The cluster sizes to measure, as (nodes, services).
 const SIZES: &[(usize, usize)] = &[(2, 10), (3, 50), (4, 125), (8, 250), (16, 500), (16, 1000)];
-/// What the size before the last may take; others in proportion to nodes times services.
+/// The time limit for 16 nodes and 500 services. Other sizes scale it by nodes times services.
 const LIMIT: Duration = Duration::from_millis(50);
 const LIMIT_SIZE: f64 = 16.0 * 500.0;
-/// Small clusters are not measured by their size alone.
+/// The lower bound of the time limit, for small clusters.
 const LIMIT_LEAST: Duration = Duration::from_millis(1);
-/// Decisions for each line of the table; the median counts.
+/// Scheduler runs per table entry. The median is reported.
 const TRIES: usize = 5;
-/// Rounds after which everything has started.
+/// The most scheduler runs that starting all services may take.
 const ROUNDS_MAX: usize = 10;
 
 const NOW: Moment = Moment(1_700_000_000);
@@ -47,7 +47,8 @@ fn primitive(id: String, agent: &str) -> Service {
     Service { id, meta: Meta::default(), kind: ServiceKind::Primitive(primitive) }
 }
 
-/// A third stands alone, a third in groups of three; of the rest every second one goes with the one before it, and after it.
+/// Builds a configuration in which a third of the services are standalone, a third are in groups of three, and the rest
+/// are colocated, ordered pairs.
 fn configuration(nodes: usize, services: usize) -> Configuration {
     let mut all = Configuration::default();
     for number in 0..nodes {
@@ -85,7 +86,7 @@ fn configuration(nodes: usize, services: usize) -> Configuration {
     all
 }
 
-/// A cluster of which nothing is known but that its nodes are there.
+/// Returns a state in which all nodes have joined and no service has been probed.
 fn empty(configuration: &Configuration) -> ClusterState {
     let mut state = ClusterState::default();
     state.status.has_quorum = true;
@@ -99,7 +100,7 @@ fn report(state: &mut ClusterState, report: Report) {
     state.apply(LeaderId::default(), &Entry::Report(report)).expect("results are never refused");
 }
 
-/// Everything works as it was planned.
+/// Reports the expected result for every probe, monitor, start and stop in `plan`.
 fn carry_out(state: &mut ClusterState, plan: &Plan) {
     for (call, action) in (1..).zip(&plan.actions) {
         let (operation, interval, code) = match action.task {
@@ -127,7 +128,7 @@ fn carry_out(state: &mut ClusterState, plan: &Plan) {
     }
 }
 
-/// The same cluster when all runs and one node is lost.
+/// Returns a state in which all services were started and then the first node was lost.
 fn bereaved(configuration: &Configuration) -> ClusterState {
     let mut state = empty(configuration);
     for _ in 0..ROUNDS_MAX {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use shimai::model::ids::{NodeId, VolumeNumber};
 use shimai::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 
-/// A resource with one volume, on node 0 or 1 of two.
+/// Returns the settings of a single-volume resource for node `number` (0 or 1).
 pub(crate) fn settings(number: u8) -> Settings {
     Settings {
         name: "data".to_owned(),

@@ -1,4 +1,4 @@
-//! Arbitrary bytes as a frame of ARP or neighbour discovery, alone and laid over good ones.
+//! Fuzzes the ARP and neighbour discovery parser with raw input, and with input XORed onto valid frames.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Arbitrary bytes as what an agent says about itself: parameters can be judged by it.
+//! Fuzzes the parser of resource agent metadata, and parameter validation against the result.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

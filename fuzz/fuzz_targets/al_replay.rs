@@ -1,5 +1,5 @@
-//! Arbitrary blocks as an activity log: a ring as it lies on a disk, or blocks made up of raw ones and of records with a
-//! right checksum that say anything.
+//! Fuzzes activity log replay. The input is either a raw on-disk ring, or a mix of raw blocks and arbitrary records
+//! with valid checksums.
 #![no_main]
 
 use arbitrary::{Arbitrary, Unstructured};
@@ -7,9 +7,9 @@ use libfuzzer_sys::fuzz_target;
 use shimai::metadata::activity_record::{ActivityRecord, CONTEXT_MAX, RecordKind, UPDATES_MAX, replay};
 use shimai::model::units::ExtentIndex;
 
-/// A block of the log.
+/// The size of a log block in bytes.
 const BLOCK: usize = 4096;
-/// Blocks of a ring; the real one has eight at least.
+/// The most blocks in a fuzzed ring. A real ring has at least eight.
 const BLOCKS_MAX: usize = 12;
 
 #[derive(Arbitrary, Debug)]

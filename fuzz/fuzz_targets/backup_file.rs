@@ -1,4 +1,5 @@
-//! A backup that is damaged anywhere is refused or reads as it was written; arbitrary bytes as the checkpoints of a closed disk.
+//! Checks that a corrupted backup is either rejected or read back unchanged. Also fuzzes the decoder of a closed disk's
+//! saved checkpoints.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ fn read(file: Vec<u8>) -> io::Result<(Label, BTreeMap<u64, Vec<u8>>)> {
     Ok((reader.label, all))
 }
 
-/// Which cluster of the file, where in it, and what is there now.
+/// Up to four corruptions, each as (cluster of the file, offset in the cluster, new byte).
 type Damages = [Option<(u8, u16, u8)>; 4];
 
 fuzz_target!(|input: ([(u16, u8); 2], Damages, &[u8])| {

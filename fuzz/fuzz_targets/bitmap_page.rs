@@ -1,15 +1,15 @@
-//! Arbitrary bytes as pages of a bitmap with any number of slots of any length: what fits is written back as it was read,
-//! and nothing else of the bitmap changes.
+//! Fuzzes bitmap page decoding with any number and length of slots. The part of the page that fits must round-trip, and
+//! the rest of the bitmap must not change.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use shimai::metadata::bitmap_page::{decode_page, encode_page, page_count};
 
-/// A page.
+/// The size of a bitmap page in bytes.
 const PAGE: usize = 4096;
-/// As many slots as DRBD has.
+/// DRBD's maximum number of bitmap slots.
 const SLOTS_MAX: usize = 32;
-/// Marks what no page may change.
+/// A fill pattern that reveals changes outside the decoded page.
 const FILL: u64 = 0xA5A5_5A5A_A5A5_5A5A;
 
 fuzz_target!(|input: &[u8]| {
@@ -22,7 +22,7 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// Slots that end anywhere, each somewhere else: once stored, a page stays as it is.
+/// Checks slots of differing lengths: re-encoding and decoding the page changes nothing, and other pages are untouched.
 fn arbitrary_length(count: usize, page: usize, words: usize, bytes: &[u8]) {
     let mut slots: Vec<Vec<u64>> = (0..count).map(|slot| vec![FILL; words.saturating_sub(slot * 3)]).collect();
     decode_page(page, bytes, &mut slots);
@@ -39,7 +39,7 @@ fn arbitrary_length(count: usize, page: usize, words: usize, bytes: &[u8]) {
     }
 }
 
-/// Slots that reach behind the page: all of it comes back.
+/// Checks that the whole page round-trips when the slots cover all of it.
 fn whole_page(count: usize, page: usize, bytes: &[u8; PAGE]) {
     let mut slots = vec![vec![0; (page + 1) * PAGE / 8]; count];
     decode_page(page, bytes, &mut slots);

@@ -1,4 +1,4 @@
-//! Arbitrary bytes as a coded piece of a bitmap, and arbitrary bitmaps coded and read back.
+//! Fuzzes the run-length decoder for bitmaps, and round-trips arbitrary bitmaps through the encoder.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -12,7 +12,7 @@ fuzz_target!(|input: &[u8]| {
     round_trip(rest);
 });
 
-/// Runs are inside the bitmap, not empty, and in order.
+/// Checks that the decoded runs are inside the bitmap, non-empty and in order.
 fn check_runs(payload: &[u8], from: u64, bits: u64) {
     let mut position = from;
     let result = decode(payload, from, bits, &mut |first, end| {
@@ -40,7 +40,7 @@ fn round_trip(words: &[u8]) {
     }
 }
 
-/// Bytes as bits, searched one by one.
+/// A simple `BitSource` that searches a byte slice bit by bit.
 struct Bits<'a>(&'a [u8]);
 
 impl Bits<'_> {

@@ -1,4 +1,4 @@
-//! Arbitrary bytes as a CIB: it is refused in words, or can be written again.
+//! Fuzzes the CIB parser. The input must be rejected with a message, or be exportable again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,5 @@
-//! Arbitrary bytes as commands of the cluster, as messages to translate, as files of other managers, and as the answer of its policy: what is taken makes sense, and can be shown.
+//! Fuzzes cluster commands, message translation, the import of other managers' files, and placement policy output. An
+//! accepted configuration must be valid and printable.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

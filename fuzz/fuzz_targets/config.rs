@@ -1,5 +1,5 @@
-//! Arbitrary bytes as a configuration of one file or several: accepted or refused in words; what is accepted is printed so
-//! that it reads back.
+//! Fuzzes the configuration parser with one or more files. The input must be rejected with a message, or its dump must
+//! parse back to the same configuration.
 //!
 //! ```text
 //!   the main file, which may include the others
@@ -17,7 +17,7 @@ use shimai::config::{Config, MemoryFiles, Served, lint_foreign};
 const FILE: &str = "shimai.conf";
 /// Begins the line that names the next file.
 const NEXT_FILE: &[u8] = b"%%% ";
-/// Who we are.
+/// The name of the local node.
 const NODE: &str = "alpha";
 
 fuzz_target!(|input: &[u8]| {
@@ -35,7 +35,7 @@ fuzz_target!(|input: &[u8]| {
         let _ = config.resolve(&resource.name, NODE);
     }
     let text = config.dump(NODE);
-    // It names its templates, which are still there.
+    // The dump refers to its template files, so keep the other files.
     let mut with_dump = files(input);
     with_dump.0.insert(FILE.to_owned(), text.clone().into_bytes());
     match Config::load(FILE, &with_dump) {
@@ -46,7 +46,7 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// Comments name lines of the file, which differ.
+/// Returns the lines that are not comments. Comments contain line numbers, which differ between dumps.
 fn without_comments(text: &str) -> Vec<&str> {
     text.lines().filter(|line| !line.trim_start().starts_with('#')).collect()
 }

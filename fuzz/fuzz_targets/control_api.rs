@@ -1,4 +1,4 @@
-//! Arbitrary bytes as lines of the admin socket: what is understood is written so that it is understood again.
+//! Fuzzes the admin socket's decoders. Every decoded request and response must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,6 @@
-//! A Primary without its peer serves any requests and loses power at any operation of its disk; each sector that was not stable is kept or
-//! lost, as the input says. The disk is attached again as good, has what was flushed, and marks whatever differs from the peer's.
+//! Fuzzes power loss on a disconnected Primary. The input chooses the requests, the disk operation at which power
+//! fails, and which non-durable sectors survive. The disk must then attach as UpToDate, hold all flushed data, and mark
+//! every block that differs from the peer.
 //!
 //! ```text
 //!   step 0: pairs of a place and a request        step 1: | at which operation (2) | a bit for each sector: kept |
@@ -27,10 +28,10 @@ const BLOCK_BYTES: u64 = 4096;
 const SECTOR_BYTES: usize = 512;
 const REQUESTS_MAX: usize = 256;
 
-/// What the peer has, with nothing but zeroes.
+/// The generation shared with the peer, whose data is all zeroes.
 const COMMON: GenerationId = GenerationId(0x1000);
 
-/// What a block may hold: what was flushed last, and all that was written since.
+/// The legal contents of each block: the last flushed data, and everything written since.
 type Promises = BTreeMap<u64, Vec<Bytes>>;
 
 fuzz_target!(|input: &[u8]| {
@@ -66,7 +67,8 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// Until the disk has been given `end` operations. The request that does this is not answered.
+/// Runs requests until `end` disk operations have been issued. The request that reaches the limit counts as
+/// unacknowledged.
 fn serve(host: &mut Host, requests: &[u8], end: usize) -> Promises {
     let (mut promises, zeroes) = (Promises::new(), Bytes::from(vec![0; BLOCK_BYTES as usize]));
     for &[place, what] in requests.as_chunks().0.iter().take(REQUESTS_MAX) {
@@ -96,7 +98,8 @@ fn keep_last(legal: &mut Vec<Bytes>) {
     legal.drain(..legal.len() - 1);
 }
 
-/// After `end` operations: the last is still under way, but for the flush that goes before it.
+/// Returns the disk after a power loss at operation `end`. That operation is still in flight, but its preflush has
+/// completed.
 fn after_power_loss(mut disk: Disk, journal: &[DiskOperation], end: usize, fates: &[u8]) -> Disk {
     let journal = &journal[..journal.len().min(end)];
     let flushes = |operation: &DiskOperation| {

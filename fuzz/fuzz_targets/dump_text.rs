@@ -1,4 +1,4 @@
-//! Arbitrary text as a metadata dump: what is understood is printed so that it is understood again.
+//! Fuzzes the metadata dump parser. A parsed dump must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -6,7 +6,7 @@ use shimai::metadata::dump::{get_gi, parse, set_gi, show_gi, write};
 use shimai::metadata::layout::{Layout, Placement};
 use shimai::metadata::superblock::Superblock;
 
-/// A device on which any dump finds room for its metadata and few words of bitmap.
+/// A device size that fits the metadata of any dump and keeps the bitmap small.
 const DEVICE_BYTES: u64 = 64 << 20;
 
 fuzz_target!(|input: &[u8]| {
@@ -26,10 +26,10 @@ fuzz_target!(|input: &[u8]| {
     write(&superblock, &layout, &slots, &mut printed).expect("a String takes all");
     match parse(&printed) {
         Ok(again) => {
-            // Drbdmeta of 9.22 cannot read `members` back, so they are read and not printed.
+            // drbdmeta 9.22 cannot parse `members`, so shimai reads that field but does not print it.
             let expected = Superblock { members: 0, ..superblock.clone() };
             assert_eq!(again.superblock_for(&layout), expected, "fields come back as they went");
-            // Behind the volume's blocks is padding, of which drbdmeta does not print the last half of a word.
+            // Padding follows the volume's blocks, and drbdmeta does not print its last half word.
             let used = superblock.effective_size_sectors.div_ceil(8 * 64) as usize;
             let bits = |slots: &[Vec<u64>]| slots.iter().map(|slot| slot[..used].to_vec()).collect::<Vec<_>>();
             assert_eq!(bits(&again.bitmap_for(&layout)), bits(&words), "bits come back as they went");

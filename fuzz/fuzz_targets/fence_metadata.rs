@@ -1,4 +1,4 @@
-//! Arbitrary bytes as what a fence agent says about itself: a device can be judged by it.
+//! Fuzzes the parser of fence agent metadata, and device validation against the result.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Arbitrary bytes as a token: what is understood is written so that it is understood again.
+//! Fuzzes the join token parser. A parsed token must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,5 @@
-//! A superblock that says anything, on a device of any size: what passes the judge passes again after it was written
-//! back. It is arbitrary bytes, or a fresh superblock with some of its bytes changed.
+//! Fuzzes superblock validation on devices of any size. A valid superblock must round-trip and stay valid. The input is
+//! raw bytes, or changes to a fresh superblock.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -7,7 +7,7 @@ use shimai::metadata::layout::{Format, Layout, Placement, Striping, superblock_o
 use shimai::metadata::probe::probe;
 use shimai::metadata::superblock::{Superblock, UnverifiedSuperblock};
 
-/// A superblock's bytes.
+/// The size of a superblock in bytes.
 const BLOCK: usize = 4096;
 
 fuzz_target!(|input: &[u8]| {
@@ -17,7 +17,7 @@ fuzz_target!(|input: &[u8]| {
         1 => Placement::FlexibleExternal,
         _ => Placement::Indexed(place / 3 % 8),
     };
-    // From nothing to 64 PiB, most of it near powers of two.
+    // From 0 to 64 PiB, mostly near powers of two.
     let device_bytes = (u64::from(u16::from_le_bytes([low, high])) << (unit % 41)).saturating_mul(512);
     let _ = superblock_offset(placement, device_bytes);
     let block = match peers {
@@ -42,7 +42,7 @@ fn raw(fields: &[u8]) -> [u8; BLOCK] {
     block
 }
 
-/// As `create-md` makes it, with changes: pairs of a place and what is there instead.
+/// Returns a superblock as `create-md` writes it, with `changes` applied as (offset, new byte) pairs.
 fn fresh(placement: Placement, device_bytes: u64, peers: u8, changes: &[u8]) -> Option<[u8; BLOCK]> {
     let (format, max_peers) = if peers & 0x80 == 0 { (Format::V08, 1) } else { (Format::V09, u32::from(peers & 0x1f)) };
     let layout = Layout::compute(format, placement, device_bytes, max_peers, Striping::default()).ok()?;

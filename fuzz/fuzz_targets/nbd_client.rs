@@ -1,4 +1,4 @@
-//! Arbitrary bytes as a server, to our client with requests in flight.
+//! Fuzzes the NBD client with arbitrary server bytes while requests are in flight.
 #![no_main]
 
 use bytes::BytesMut;

@@ -1,4 +1,4 @@
-//! Arbitrary bytes as a client that negotiates: no panic, bounded answers, silence after the end, no way around TLS.
+//! Fuzzes the server's NBD handshake: no panic, bounded replies, no output after the close, and no way to bypass TLS.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

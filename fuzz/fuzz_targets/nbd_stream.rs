@@ -1,8 +1,8 @@
-//! Arbitrary bytes as requests of a client that has opened an export; replies come at arbitrary times, in either order.
+//! Fuzzes the NBD transmission phase. Requests complete at arbitrary times, oldest or newest first.
 //!
-//! The session's commands are carried out on a disk. The same bytes, in one piece, are read a second time by a model that knows
-//! nothing of the session, and has a disk of its own. Both must have given the same answers, and end with the same contents.
-//! The first step says whether headers have 64 bits.
+//! The session's commands run on an in-memory disk. An independent model parses the same bytes in one piece and has its
+//! own disk. Both must give the same replies and end with the same data. The first step selects extended (64-bit)
+//! headers.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -15,9 +15,9 @@ use shimai::nbd::wire::NbdErrno;
 use shimai_fuzz::script::steps;
 use shimai_fuzz::shelf::{EXPORT_BYTES, Shelf};
 
-/// Nothing can be read here.
+/// The offset of a bad sector: reads that include it fail.
 const BAD_BYTE: u64 = 7 * 512;
-/// A longer read is answered with an error: each costs as much as hundreds of other inputs.
+/// The longest read that succeeds. A longer one would cost as much time as hundreds of other inputs.
 const READ_BYTES_MAX: u64 = 64 << 10;
 
 const CHOOSE: &[u8] = b"IHAVEOPT\0\0\0\x0a\0\0\0\x2b\0\0\0\0\0\0\0\x02\0\0\0\x0fbase:allocation\0\0\0\x0cshimai:dirty";
@@ -46,7 +46,7 @@ fuzz_target!(|input: &[u8]| {
     assert!(server.disk == disk, "the disk holds what was written");
 });
 
-/// The sectors that do not read as zeroes, by their first byte.
+/// A sparse disk: the written sectors by byte offset. All others read as zeroes.
 #[derive(Default, PartialEq)]
 struct Disk(BTreeMap<u64, Vec<u8>>);
 
@@ -68,7 +68,7 @@ impl Disk {
     }
 }
 
-/// A reply, as its client understands it.
+/// An NBD reply as decoded by the client.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
     Done,
@@ -145,7 +145,8 @@ impl Server {
     }
 }
 
-/// What was sent, by cookie. Here and in the model the numbers are copied from the protocol's text, not taken from the product.
+/// Decodes the server's replies with their cookies. Constants here and in `model` come from the NBD specification, not
+/// from shimai.
 fn answers(mut sent: &[u8], is_extended: bool) -> Vec<(u64, Answer)> {
     let mut answers = Vec::new();
     while !sent.is_empty() {
@@ -182,7 +183,7 @@ fn length_bytes(is_extended: bool) -> usize {
     if is_extended { 8 } else { 4 }
 }
 
-/// The length and the contexts in the payload of a block status; the length is 0 if it makes no sense.
+/// Parses the length and contexts in a block status payload. The length is 0 if the payload is invalid.
 fn filter(payload: &[u8]) -> (u64, Vec<u32>) {
     let Some((bytes, contexts)) = payload.split_first_chunk() else { return (0, Vec::new()) };
     let is_meant = |ids: &Vec<u32>| ids.iter().flat_map(|id| id.to_be_bytes()).eq(contexts.iter().copied());
@@ -190,7 +191,7 @@ fn filter(payload: &[u8]) -> (u64, Vec<u32>) {
     meant.map_or((0, Vec::new()), |ids| (u64::from_be_bytes(*bytes), ids))
 }
 
-/// What a server owes for a stream, and what its disk holds then.
+/// The reference model: returns the replies expected for `stream`, and the resulting disk.
 fn model(mut stream: &[u8], is_extended: bool) -> (Vec<(u64, Answer)>, Disk) {
     const READ: u16 = 0;
     const WRITE: u16 = 1;

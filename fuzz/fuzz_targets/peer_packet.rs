@@ -1,4 +1,4 @@
-//! Arbitrary bytes as a peer's stream, in arbitrary chunks: packets or an error, the same error for ever.
+//! Fuzzes the packet reader with arbitrary chunks. After an error, it must keep returning the same error.
 #![no_main]
 
 use bytes::BytesMut;

@@ -1,6 +1,6 @@
-//! A peer that says anything, on two sockets, to a live resource with a disk, applications and an operator.
+//! Fuzzes a live resource with arbitrary peer bytes on both sockets, mixed with application I/O and admin commands.
 //!
-//! A first step with the number 7 chooses the settings: each bit of its two bytes is one of [`configured`]'s options.
+//! A first step of kind 7 chooses the settings: each bit of its two bytes is one of [`configured`]'s options.
 #![no_main]
 
 use std::time::Duration;

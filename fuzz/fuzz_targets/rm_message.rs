@@ -1,4 +1,5 @@
-//! A member that leads and serves hears its own messages: late, twice, never or damaged; and any bytes as a frame. Nothing panics.
+//! Fuzzes a leader that also serves a volume: its messages to itself are delayed, duplicated, dropped or corrupted, and
+//! arbitrary bytes arrive as frames. Nothing may panic.
 #![no_main]
 
 #[path = "../../crates/manager/src/transport"]
@@ -6,7 +7,7 @@ mod manager {
     #[allow(dead_code, reason = "nothing is written here")]
     mod frame;
 
-    /// What the bytes carry, if they are a frame.
+    /// Returns the body if `bytes` is a valid frame.
     pub(crate) fn body(mut bytes: &[u8]) -> Option<Vec<u8>> {
         let read = std::pin::pin!(frame::Frame::read(&mut bytes, frame::MESSAGE_MAX));
         match read.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
@@ -44,10 +45,10 @@ constraint colocation add address with Promoted data-clone
 constraint order promote data-clone then start address
 ";
 
-/// More would only make a try slow.
+/// The most steps per input. More would only slow the fuzzer down.
 const STEPS_MAX: usize = 64;
 
-/// What members say to each other.
+/// A message between cluster members.
 #[expect(clippy::large_enum_variant, reason = "there are few")]
 #[derive(Serialize, Deserialize)]
 enum Message {
@@ -66,9 +67,9 @@ struct Node {
     state: Arc<ClusterState>,
     now: Instant,
     disk: Facts,
-    /// What is on its way, as it is on the wire.
+    /// The serialized messages in transit.
     messages: VecDeque<Vec<u8>>,
-    /// What agents and disks have answered.
+    /// Pending results from agents and disks.
     events: VecDeque<Event<'static>>,
 }
 
@@ -90,7 +91,7 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// `| where (2) | how many bytes go (1) | what comes instead |`
+/// Corrupts `text`. `how` is `| offset (2) | bytes to remove (1) | replacement |`.
 fn damage(text: &mut Vec<u8>, how: &[u8]) {
     let Some((&[low, high, cut], instead)) = how.split_first_chunk() else { return };
     let at = usize::from(u16::from_le_bytes([low, high])) % (text.len() + 1);
@@ -197,7 +198,7 @@ impl Node {
         }
     }
 
-    /// Whether the volume has something to say after that.
+    /// Applies `order` to the simulated volume. Returns true if the volume must then report its state.
     fn obey(&mut self, order: Order) -> bool {
         match order {
             Order::Start { .. } => {}

@@ -1,4 +1,5 @@
-//! The simulator, with faults wherever the input puts them: every law holds. `tests/sim/script.rs` has the form, and shows a timeline.
+//! Runs the simulator with faults chosen by the input, and checks all invariants. `tests/sim/script.rs` defines the
+//! input format and can print a timeline.
 #![no_main]
 #![allow(dead_code, unused_imports, reason = "tests, stories and managed worlds use the rest of the simulator")]
 

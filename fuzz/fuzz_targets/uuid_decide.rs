@@ -1,4 +1,5 @@
-//! Arbitrary generations, flags, disks and roles on both sides: the two nodes decide the opposite of each other.
+//! Fuzzes generation comparison with arbitrary UUIDs, flags, disk states and roles. The two nodes must reach
+//! mirror-image decisions.
 #![no_main]
 
 use arbitrary::Arbitrary;
@@ -9,7 +10,7 @@ use shimai::generation::{
 use shimai::model::generation_id::GenerationId;
 use shimai::model::state::{DiskState, Role};
 
-/// What a tuple is made of: few ids, so that they meet.
+/// The inputs for one node's `Tuple`. There are few distinct UUIDs, so that they often match.
 #[derive(Arbitrary, Debug)]
 struct Side {
     ids: [u8; 4],
@@ -66,7 +67,8 @@ fn tuple(side: &Side) -> Tuple {
     }
 }
 
-/// 0 (none), 4 (just created) and six others, each with the Primary flag or without, and shifted as a resync does.
+/// Maps a byte to a UUID: 0 (none), 4 (just created), or one of six others, optionally with the Primary flag and the
+/// resync offset.
 fn id(byte: u8) -> GenerationId {
     let base = [0, 4, 0xa0, 0xb0, 0xc0, 0xd0, 0xe0, 0xf0][usize::from(byte & 7)];
     let shift = u64::from(base > 4 && byte & 16 != 0) << 48;
@@ -74,7 +76,7 @@ fn id(byte: u8) -> GenerationId {
 }
 
 fn disk(byte: u8) -> DiskState {
-    // A handshake is about disks that are there.
+    // Only attached disks take part in the handshake.
     let states = &DiskState::ALL[3..];
     states[usize::from(byte) % states.len()]
 }
@@ -83,7 +85,7 @@ fn role(is_primary: bool) -> Role {
     if is_primary { Role::Primary } else { Role::Secondary }
 }
 
-/// Those that both sides of a pair have alike, the one-sided ones apart.
+/// Picks the policies that both nodes share. One-sided policies are left out.
 fn policies(meeting: &Meeting) -> Policies {
     let [none, one, two, conflict] = meeting.policies.map(usize::from);
     Policies {

@@ -1,6 +1,6 @@
-//! What several fuzz targets share: cutting the input into steps, and a host for a live resource.
+//! Shared code of the fuzz targets: splitting the input into steps, and a host for a live resource.
 //!
-//! A target's file in `fuzz_targets` says what it feeds and what must hold; that nothing panics must hold everywhere.
+//! Each file in `fuzz_targets` describes its input and its invariants. In addition, no target may panic.
 
 #[path = "../../tests/replay/disk.rs"]
 pub mod disk;

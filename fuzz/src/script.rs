@@ -8,16 +8,16 @@
 
 use bytes::Bytes;
 
-/// One step.
+/// One step of a fuzz input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// What to do; each target has its own meanings.
+    /// The kind of step. Each target defines its own numbers.
     pub which: u8,
-    /// With what.
+    /// The step's payload.
     pub bytes: Bytes,
 }
 
-/// The steps of an input.
+/// Splits `input` into steps.
 pub fn steps(mut input: &[u8]) -> impl Iterator<Item = Step> {
     std::iter::from_fn(move || {
         let (&[which, low, high], rest) = input.split_first_chunk::<3>()?;

@@ -1,11 +1,11 @@
-//! The exports of the NBD targets: one that opens, read-only siblings, and one that is refused.
+//! The exports for the NBD fuzz targets: one writable, one read-only, and one that is refused.
 
 use shimai::nbd::{Catalogue, Context, Export};
 
 /// Size of every export.
 pub const EXPORT_BYTES: u64 = 1 << 20;
 
-/// Always the same exports.
+/// A `Catalogue` with a fixed list of exports.
 pub struct Shelf;
 
 impl Catalogue for Shelf {

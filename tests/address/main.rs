@@ -1,7 +1,8 @@
-//! Virtual addresses on real interfaces: three hosts and a switch, made of network namespaces, and nodes that are processes.
+//! Tests of virtual IPs on real interfaces. Three hosts and a switch are network namespaces, and each node is a
+//! process.
 //!
-//! Run as root: `cargo test --test address [WORD...]`, where words choose stories by name. Everything that is made is removed at
-//! the end, by name.
+//! Run as root: `cargo test --test address [WORD...]`. The words select scenarios by name. Everything created is
+//! removed by name at the end.
 
 mod network;
 mod node;

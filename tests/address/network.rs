@@ -15,16 +15,16 @@ use super::tools::{output, run, tool};
 use super::wait;
 use super::wire::sweep;
 
-/// Begins the name of each namespace; the process id follows.
+/// The prefix of namespace names. The process id follows it.
 const PREFIX: &str = "shimai-address-";
 
 /// The hosts.
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
-/// Makes names unlike within the process.
+/// A counter that makes namespace names unique within the process.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// The namespaces; removed when dropped.
+/// The network namespaces of one test. Dropping it deletes them.
 pub(crate) struct Network {
     name: String,
 }
@@ -56,7 +56,7 @@ impl Network {
         format!("{}-{host}", self.name)
     }
 
-    /// An address that no node of ours has set up.
+    /// Adds an address to `host` directly, as another program would.
     pub(crate) fn give(&self, host: &str, address: &str) {
         let how: &[&str] = if address.contains(':') { &["nodad"] } else { &[] };
         self.ip(host, &[&["address", "add", address, "dev", "eth0"], how].concat());
@@ -71,12 +71,12 @@ impl Network {
         !self.ip(host, &["-o", "address", "show", "to", address]).is_empty()
     }
 
-    /// Where the host sends what is meant for the address.
+    /// Returns the neighbour table entry of `host` for `address`.
     pub(crate) fn sends_to(&self, host: &str, address: &str) -> String {
         self.ip(host, &["neighbour", "show", "to", address, "dev", "eth0"])
     }
 
-    /// Waits until the host sends it to the other one.
+    /// Waits until `host` resolves `address` to the MAC address of host `of`.
     pub(crate) fn wait_for_card(&self, host: &str, address: &str, of: &str, limit: Duration) {
         wait::until(&format!("{host} sends what is meant for {address} to {of}"), limit, || {
             let seen = self.sends_to(host, address);
@@ -89,7 +89,7 @@ impl Drop for Network {
     fn drop(&mut self) {
         let mut words = String::new();
         for host in HOSTS.into_iter().chain(["switch"]) {
-            // Making it may have failed half way.
+            // Setup may have failed before creating this namespace.
             let deleted = output(tool("ip").args(["netns", "del", &self.namespace(host)]));
             if !deleted.status.success() {
                 let _ = write!(words, "{host}: {}", String::from_utf8_lossy(&deleted.stderr));

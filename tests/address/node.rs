@@ -1,14 +1,14 @@
-//! A node is this program, run again in the namespace of a host: it holds addresses, renews their leases as a manager does, answers
-//! who connects with its name, and obeys a line at a time.
+//! A test node: this program, re-executed in a host's namespace. It holds addresses, renews their leases like the
+//! manager, sends its name to clients that connect, and reads one command per line.
 //!
 //! ```text
 //! start SERVICE lease|permanent ip=... nic=...     0 done; 1 WHY
 //! monitor SERVICE ip=...                           0; 7 WHY; 1 WHY
 //! stop SERVICE ip=...
 //! announce
-//! visit ADDRESS                                    the name of who answers there
+//! visit ADDRESS                                    the name of the node at ADDRESS
 //! cling ADDRESS                                    connects, and stays connected
-//! part                                             how that connection ends
+//! part                                             how that connection ended
 //! ```
 
 use std::collections::BTreeMap;
@@ -30,21 +30,21 @@ use tokio::task::JoinHandle;
 use super::network::Network;
 use super::tools::tool;
 
-/// Set for a node, to its name.
+/// The environment variable that makes this program run as a node. Its value is the node's name.
 pub(crate) const VARIABLE: &str = "SHIMAI_ADDRESS_NODE";
 
-/// Where nodes answer, and where they say nothing and keep the connection.
+/// The port on which a node sends its name. `SILENT_PORT` sends nothing and keeps connections open.
 const PORT: u16 = 7878;
 const SILENT_PORT: u16 = 7879;
 
-/// How long a lease lasts, and how often it is renewed.
+/// The duration of an address lease. `RENEWAL` is the renewal interval.
 const LEASE: Duration = Duration::from_secs(3);
 const RENEWAL: Duration = Duration::from_millis(200);
 
-/// How long somebody who visits waits.
+/// The connect and read timeout of test clients.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A node as its test sees it; killed when dropped.
+/// The test's handle to a node process. Dropping it kills the process.
 pub(crate) struct Node {
     child: Child,
     orders: ChildStdin,
@@ -62,7 +62,7 @@ impl Node {
         Self { child, orders, answers }
     }
 
-    /// Has it do something; its answer.
+    /// Sends a command to the node and returns its reply.
     pub(crate) fn ask(&mut self, order: &str) -> String {
         writeln!(self.orders, "{order}").expect("the node lives");
         let mut answer = String::new();
@@ -70,7 +70,7 @@ impl Node {
         answer.trim_end().to_owned()
     }
 
-    /// Has it do something that works.
+    /// Sends a command to the node and asserts that it succeeds.
     pub(crate) fn order(&mut self, order: &str) {
         assert_eq!(self.ask(order), "0", "{order}");
     }
@@ -87,7 +87,7 @@ impl Drop for Node {
     }
 }
 
-/// Is a node until nobody gives orders any more.
+/// Runs as node `name` until standard input closes.
 pub(crate) fn obey(name: &str) {
     for address in ["0.0.0.0", "::"] {
         let address = SocketAddr::new(address.parse().expect("it is an address"), PORT);

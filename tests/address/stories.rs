@@ -1,4 +1,4 @@
-//! What happens to an address, told once for each family.
+//! Virtual IP scenarios. Each covers IPv4 and IPv6.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use super::network::{Network, card};
 use super::node::Node;
 use super::wait::{self, SHORT};
 
-/// A story and its name.
+/// A scenario's name and function.
 type Story = (&'static str, fn());
 
-/// All of them.
+/// All scenarios.
 pub(crate) const TABLE: &[Story] = &[
     ("an_address_moves_and_its_clients_follow_within_a_second", moves),
     ("clients_hear_that_an_address_goes", goodbye),
@@ -23,11 +23,12 @@ pub(crate) const TABLE: &[Story] = &[
     ("a_killed_process_leaves_what_is_permanent_and_its_successor_takes_it_over", restart),
 ];
 
-/// Addresses that nobody has at first.
+/// The virtual IPv4 address, initially unassigned. `SIX` is the IPv6 one.
 const FOUR: &str = "10.78.0.100";
 const SIX: &str = "2001:db8:78::100";
 
-/// How soon neighbours have to know. The announcement leaves at once; the rest is for looking at their tables.
+/// The time limit for neighbours to learn of a move. The announcement is immediate; the time is for polling their
+/// tables.
 const SOON: Duration = Duration::from_secs(1);
 
 fn moves() {
@@ -69,7 +70,7 @@ fn leaves_a_stopped_process() {
     let service = format!("web ip={FOUR},{SIX}");
     let start = service.replacen(' ', " lease ", 1);
     a.order(&format!("start {start}"));
-    // Longer than the kernel would keep them by itself: they are prolonged.
+    // Wait longer than the kernel lifetime of the addresses, to show that they are renewed.
     wait::until("five seconds have passed", SHORT, {
         let begin = Instant::now();
         move || if begin.elapsed() > Duration::from_secs(5) { Ok(()) } else { Err("not yet") }
@@ -78,7 +79,7 @@ fn leaves_a_stopped_process() {
     a.signal(Signal::SIGSTOP);
     let begin = Instant::now();
     for address in [FOUR, SIX] {
-        // The kernel takes 1.0 to 1.3 seconds; the rest is for a machine that is busy.
+        // The kernel takes 1.0 to 1.3 seconds. The rest is margin for a busy machine.
         wait::until("it has left", Duration::from_secs(3).saturating_sub(begin.elapsed()), || {
             if network.has("a", address) { Err("it is there") } else { Ok(()) }
         });
@@ -87,7 +88,7 @@ fn leaves_a_stopped_process() {
     for address in [FOUR, SIX] {
         assert_eq!(client.ask(&format!("visit {address}")), "b");
     }
-    // Its lease is long over. That it gets a new one at once does not give it back what another node has.
+    // Let the lease expire. A new lease after SIGCONT must not restore an address that another node now has.
     wait::until("the lease is over", SHORT, || {
         if begin.elapsed() > Duration::from_secs(4) { Ok(()) } else { Err("not yet") }
     });
@@ -127,7 +128,7 @@ fn foreign() {
         a.order(&format!("stop web ip={address}"));
         assert!(network.has("a", address));
     }
-    // Ours is the first of its network here, and the kernel would remove the others with it.
+    // The virtual IP is the primary address of its subnet, so the kernel would remove the secondary ones with it.
     a.order("start web permanent ip=10.79.0.100/24 nic=eth0 iflabel=web");
     assert!(network.ip("a", &["address", "show", "label", "eth0:web"]).contains("10.79.0.100/24 brd 10.79.0.255"));
     network.give("a", "10.79.0.5/24");
@@ -145,7 +146,7 @@ fn link() {
     let service = format!("web ip={FOUR},{SIX}");
     a.order(&format!("start {}", service.replacen(' ', " permanent ", 1)));
     let begin = Instant::now();
-    // Between the fifth announcement and the sixth there are ten seconds, in which nothing is said without a reason.
+    // Ten seconds without scheduled announcements lie between the fifth and the sixth.
     wait::until("the first announcements are over", SHORT, || {
         if begin.elapsed() > Duration::from_secs(5) { Ok(()) } else { Err("not yet") }
     });
@@ -164,8 +165,8 @@ fn link() {
     a.order(&format!("monitor {service}"));
 }
 
-/// Both hosts have the network by an address of their own, too; the kernel gives its route the life of the address that was last
-/// changed.
+/// Checks that a leased address does not take the subnet's route with it. The host has its own address in the subnet,
+/// and the kernel gives the route the lifetime of the address that changed last.
 fn route() {
     let network = Network::new();
     let mut a = Node::begin(&network, "a");

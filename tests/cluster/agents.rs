@@ -1,4 +1,4 @@
-//! Real servers under the distribution's agents and our own checks, on one machine.
+//! Runs real servers under the distribution's agents and shimai's built-in checks, on one machine.
 
 use crate::harness::wait::{LONG, until};
 use crate::site::Site;

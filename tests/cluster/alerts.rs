@@ -1,4 +1,4 @@
-//! Programs and people are told of a fail-over. The programs are those that Pacemaker comes with, as Debian installs them.
+//! Tests of failover alerts and the timeline, with Pacemaker's sample alert agents as Debian installs them.
 
 use std::fs;
 use std::path::Path;
@@ -9,13 +9,13 @@ use crate::harness::tools::{find, kill, spawn};
 use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
 
-/// Where Debian has them.
+/// The directory of Pacemaker's sample alert agents on Debian.
 const SAMPLES: &str = "/usr/share/pacemaker/alerts";
 
-/// Where the trap daemon listens, in a namespace of ours.
+/// The address of snmptrapd, in a test namespace.
 const TRAPS: &str = "10.77.0.254:1162";
 
-/// Of the modules that Debian's `snmp` comes without, the names that the sample uses.
+/// Minimal stand-ins for the MIBs that Debian's `snmp` lacks, with the names that the sample agent uses.
 const MIBS: [(&str, &str); 2] = [
     (
         "SNMPv2-SMI",
@@ -36,7 +36,7 @@ hrSystemDate OBJECT IDENTIFIER ::= { hrSystem 2 }",
     ),
 ];
 
-/// The sample becomes an alert for somebody.
+/// Configures the sample agent `sample` as an alert with one recipient.
 fn create(lab: &Lab, sample: &str, options: &[&str], recipient: &str) {
     let path = Path::new(SAMPLES).join(sample);
     assert!(path.exists(), "{} is missing; install Debian's package pacemaker-common", path.display());
@@ -45,7 +45,7 @@ fn create(lab: &Lab, sample: &str, options: &[&str], recipient: &str) {
     lab.nodes[0].ok(&["alert", "recipient", "add", "sample", &format!("value={recipient}")]);
 }
 
-/// Waits until each of these stands in a line of the file; the lines.
+/// Waits until, for each entry of `wanted`, one line of the file contains all its strings. Returns the lines.
 fn wait_for(path: &Path, wanted: &[&[&str]]) -> Vec<String> {
     until("everything is told", PATIENCE, || {
         let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
@@ -86,7 +86,7 @@ fn a_fail_over_is_told_to_programs_and_to_people() {
     assert!(told.lines().count() <= 15, "{told}");
     assert!(story(1, "ja").contains("ノード alpha が応答しなくなりました"));
 
-    // Who was away has the same story, and tells no program of what is long past.
+    // The returning node has the same timeline, and sends no alerts for old events.
     lab.start(0);
     wait_for(&diary, &[&["Node 'alpha' is now 'member'"]]);
     let story = |side: usize| lab.nodes[side].shimai(&["timeline", "-1", &after, "--lang", "en"]).out;
@@ -94,14 +94,14 @@ fn a_fail_over_is_told_to_programs_and_to_people() {
         let (one, other) = (story(0), story(1));
         if one == other && one.contains("Node alpha has joined") { Ok(()) } else { Err(format!("{one}\n{other}")) }
     });
-    // On a busy machine alpha may have been lost more than once, and bravo has told of each time.
+    // On a busy machine alpha may have been lost more than once, and bravo sent an alert each time.
     let (diary, told) = (fs::read_to_string(diary).unwrap(), lab.nodes[1].ok(&["timeline", "-1", "--lang", "en"]));
     let late = diary.matches("Node 'alpha' is now 'lost'").count() > told.matches("Node alpha is lost").count();
     println!("{told}\n{diary}");
     assert!(!late, "alpha tells of what is long past");
 }
 
-/// Ends with the test.
+/// A running snmptrapd. Dropping it kills the process.
 struct TrapDaemon(Child);
 
 impl Drop for TrapDaemon {
@@ -121,7 +121,7 @@ fn a_fail_over_is_told_to_an_snmp_manager() {
     let configuration = folder.join("snmptrapd.conf");
     fs::write(&configuration, "disableAuthorization yes\n").unwrap();
     let mut daemon = inside(&lab.network.hub, "snmptrapd");
-    // Numbers for names, since it has no modules; first of each line what kind of packet it was.
+    // Print numeric OIDs, since no MIBs are loaded, and start each line with the packet type.
     daemon.args(["-f", "-On", "-Lo", "-F", "%P: %v\n", "-C", "-c"]).arg(&configuration).arg(format!("udp:{TRAPS}"));
     let _daemon = TrapDaemon(spawn(daemon.env("MIBS", "").env("SNMP_PERSISTENT_DIR", &folder), &log));
     wait_for(&log, &[&["NET-SNMP version"]]);
@@ -133,7 +133,7 @@ fn a_fail_over_is_told_to_an_snmp_manager() {
     );
     create(&lab, "alert_snmp.sh.sample", &[&persistent, &folders, "MIBS=PACEMAKER-MIB:HOST-RESOURCES-MIB"], TRAPS);
     lab.kill(0);
-    // The numbers are those of Pacemaker's own module: node, resource, operation and description.
+    // The OIDs come from Pacemaker's MIB: node, resource, operation and description.
     let lost = [
         "TRAP2, SNMP v2c, community public",
         "= OID: .1.3.6.1.4.1.32723.2.1",

@@ -1,4 +1,4 @@
-//! Two members without a third vote: nothing is taken over by itself, and a person decides.
+//! Two members without a third vote: failover needs an operator's confirmation.
 
 use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
@@ -22,7 +22,7 @@ fn of_two_members_the_one_that_is_left_goes_on_when_a_person_says_so() {
     });
     lab.wait_served_by(1);
 
-    // Its log does not count any more: it gets bravo's, and then the data.
+    // Alpha's log is now obsolete. It receives bravo's log, and then the data.
     lab.start(0);
     lab.wait_in_sync();
     assert!(lab.is_primary(1) && !lab.is_primary(0));

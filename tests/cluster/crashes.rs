@@ -1,4 +1,4 @@
-//! Nodes die, and come back.
+//! Tests in which nodes crash and restart.
 
 use crate::lab::{LEASE, Lab, PATIENCE};
 
@@ -10,7 +10,7 @@ fn the_other_node_is_promoted_when_the_primarys_daemon_is_killed() {
     lab.wait_served_by(1);
     writer.wait_for(100, PATIENCE);
     lab.recover(&writer);
-    // The one that was dead counts again: it can take over.
+    // The restarted node is in the in-sync set again, so it can take over.
     lab.kill(1);
     lab.wait_served_by(0);
     lab.end(writer, witnesses);
@@ -99,7 +99,7 @@ fn the_last_copy_is_served_again_when_its_disk_is_back() {
     lab.end(writer, witnesses);
 }
 
-/// A disk remembers three generations, and the record has to know it by one of them.
+/// A disk stores only three generations, and the cluster log must name one of them.
 #[test]
 fn a_copy_is_promoted_however_many_generations_its_source_has_begun_by_itself() {
     let mut lab = Lab::new();
@@ -119,7 +119,8 @@ fn a_copy_is_promoted_however_many_generations_its_source_has_begun_by_itself() 
     lab.end(writer, witnesses);
 }
 
-/// By DRBD's rules it would be the source of a resync, in the midst of which its target could become the only copy that counts.
+/// By DRBD's rules the crashed Primary would be the resync source. During that resync, its target could become the only
+/// copy in the in-sync set.
 #[test]
 fn a_primary_that_is_back_before_the_takeover_leaves_the_other_copy_whole() {
     let mut lab = Lab::new();
@@ -136,7 +137,7 @@ fn a_primary_that_is_back_before_the_takeover_leaves_the_other_copy_whole() {
     lab.end(writer, witnesses);
 }
 
-/// It may have lost what nobody had flushed, whatever the leader once wished for it.
+/// A restarted Primary may have lost unflushed writes, so the leader's earlier placement no longer applies.
 #[test]
 fn a_primary_that_starts_again_is_not_granted_the_volume_without_a_plan() {
     let mut lab = Lab::new();

@@ -1,11 +1,11 @@
-//! Cables are pulled, and packets are lost in one direction or in both.
+//! Network partition tests: unplugged nodes, and packet loss in one or both directions.
 
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, LEASE, Lab, PATIENCE};
 use crate::witness::Witnesses;
 use std::time::Instant;
 
-/// Waits until somebody has asked a node in vain for longer than any lease lasts.
+/// Waits until two leases after `cut`, and asserts that `node` served no request sent after the first lease expired.
 fn assert_silent(witnesses: &Witnesses, node: usize, cut: Instant) {
     let end = cut + LEASE;
     crate::pause((end + LEASE).saturating_duration_since(Instant::now()));

@@ -1,4 +1,4 @@
-//! `shimai drill`: a cluster passes, comes back to what it was, and what is wrong with it is found.
+//! Tests of `shimai drill`: a healthy cluster passes and is restored afterwards, and defects are detected.
 
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{assert_root, described, output};
@@ -10,11 +10,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 use tempfile::TempDir;
 
-/// Seconds that a cluster gets for each step. Only what is meant to fail waits for so long.
+/// The timeout per drill step, in seconds. Only steps that are meant to fail wait until it expires.
 const LONG: &str = "240";
 const SHORT: &str = "60";
 
-/// The demonstration's cluster, with a folder of the test's for its files.
+/// Runs `shimai demo --cluster` with its files in a temporary directory.
 struct Demo {
     folder: TempDir,
 }
@@ -27,10 +27,10 @@ impl Demo {
         Self { folder }
     }
 
-    /// Runs it; its exit code, what it told, and its report.
+    /// Runs the demo and returns its exit code, output and JSON report.
     fn run(&self, words: &[&str]) -> (Option<i32>, String, Value) {
         let report = self.folder.path().join("report.json");
-        // As `cargo run` leaves it: without `shimaid` beside it.
+        // Run without `shimaid` in the same directory, as after `cargo run`.
         let alone = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room for a folder");
         fs::hard_link(SHIMAI, alone.path().join("shimai")).expect("both are in cargo's folder");
         let mut command = Command::new(alone.path().join("shimai"));
@@ -49,7 +49,7 @@ impl Demo {
         let name = files.to_string_lossy().into_owned();
         until("all processes have ended", PATIENCE, || {
             let entries = fs::read_dir("/proc").expect("it is there").flatten();
-            // A process may end while it is looked at.
+            // A process may exit while it is being read.
             let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
             let lines = lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " "));
             let left: Vec<String> = lines.filter(|line| line.contains(&name)).collect();
@@ -60,7 +60,7 @@ impl Demo {
     }
 }
 
-/// Verdict and words of the row whose fault it is.
+/// Returns the verdict and the observation in the report's row for `fault`.
 fn row<'a>(report: &'a Value, fault: &str) -> (&'a str, &'a str) {
     let rows = report["findings"].as_array().expect("a list");
     let row = rows.iter().find(|row| row["fault"] == fault).unwrap_or_else(|| panic!("{fault:?} is not in {report}"));
@@ -95,7 +95,7 @@ fn a_fencing_device_that_lies_is_found() {
     assert!(verdict == "failed" && seen.contains("is reported as fenced but is alive"), "{text}");
 }
 
-/// Pulls the cables of a lab.
+/// A fault injector script that unplugs the nodes of a `Lab`.
 const HANDS: &str = r#"#!/bin/sh
 case $1 in
     offers) echo unplug ;;
@@ -117,7 +117,7 @@ fn a_cluster_is_drilled_from_its_arbiter_and_is_as_before_afterwards() {
     assert!(lab.is_primary(0), "a plan changes nothing");
 
     let hands = lab.scratch().join("hands");
-    // Written by another process: nobody here has it open for writing when it is run.
+    // Write from a child process, so that this process has no write descriptor when the script runs (ETXTBSY).
     let text = HANDS.replace("HUB", &lab.network.hub);
     let Output { status, .. } = Command::new("sh")
         .args(["-c", "printf %s \"$0\" >\"$1\"", &text])

@@ -1,7 +1,8 @@
-//! For how long clients wait when the node that serves them is lost: here, and under Corosync and Pacemaker with the same volume.
+//! Measures how long clients wait when the serving node is lost, under shimai's manager and under Corosync and
+//! Pacemaker.
 //!
-//! `SHIMAI_FAILOVER_RUNS=100 cargo test --release --test cluster -- failover --nocapture` shows what can be relied on (`cargo xtask full
-//! failover`). Times are told and not judged: a busy machine says little.
+//! For reliable figures run `SHIMAI_FAILOVER_RUNS=100 cargo test --release --test cluster -- failover --nocapture`
+//! (`cargo xtask full failover`). Times are printed but not asserted, because they depend on machine load.
 
 use crate::harness::cluster::{is_connected, is_in_sync};
 use crate::harness::configuration::RESOURCE;
@@ -13,23 +14,23 @@ use crate::writer::{Writer, local};
 use shimai::model::state::Role;
 use std::time::{Duration, Instant};
 
-/// Corosync's `token`, in milliseconds: the silence after which our leader gives a node up, two thirds of a lease. Corosync waits 1.2
-/// times as long again for agreement, as we wait for the lease.
+/// Corosync's `token` in milliseconds. It equals shimai's heartbeat timeout, two thirds of a lease. Corosync then waits
+/// another 1.2 tokens for consensus, as shimai waits for the lease to expire.
 const TOKEN: u32 = 1000;
 const TOKEN_TIGHT: u32 = 333;
 
-/// As a guide for Pacemaker has it.
+/// The command that creates the promotable resource, as in a typical Pacemaker guide.
 const GUIDE: &str = "pcs resource create Data ocf:shimai:volume drbd_resource=data devices=false op monitor interval=30s op monitor interval=5s \
                      role=Promoted promotable promoted-max=1 promoted-node-max=1 clone-max=2 clone-node-max=1 notify=true";
 
-/// Loses a node so many times.
+/// A function that runs the given number of failovers and returns their durations.
 type Race = fn(usize) -> Vec<Duration>;
 
-/// From the loss until somebody answers a write.
+/// Calls `lose` and returns the time until the next write is acknowledged.
 fn gap(writer: &Writer, lose: impl FnOnce()) -> Duration {
     let begun = Instant::now();
     lose();
-    // What was answered before may not be counted yet.
+    // Let the writer count the acknowledgements that arrived before the loss.
     crate::pause(Duration::from_millis(5));
     let answered = writer.acknowledged();
     until("writes are answered again", PATIENCE, || {
@@ -98,7 +99,7 @@ fn a_lost_node_is_followed() {
         ("Pacemaker, token 0.33 s", |runs| pacemakers(TOKEN_TIGHT, runs)),
     ];
     let times = std::thread::scope(|scope| {
-        // A single run is made beside other stories, on a machine that is too busy for a token so short.
+        // A single run shares the machine with other tests, which is too much load for the shortest token.
         let running = contestants.into_iter().take(if runs > 1 { 4 } else { 3 });
         let races: Vec<_> = running.map(|(name, race)| (name, scope.spawn(move || race(runs)))).collect();
         races.into_iter().map(|(name, race)| (name, race.join().expect("everybody is followed"))).collect::<Vec<_>>()

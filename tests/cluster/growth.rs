@@ -1,4 +1,4 @@
-//! Volumes grow under the manager, which counts on no copy that is being resynced.
+//! Tests of growing a managed volume. A copy that is being resynced is not in the in-sync set.
 
 use crate::harness::disks::first_difference;
 use crate::harness::network::inside;

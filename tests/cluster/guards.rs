@@ -1,4 +1,4 @@
-//! Nodes that end themselves: by a watchdog that gets nothing, or because a shared disk says so.
+//! Tests of self-fencing, by watchdog or by a poison pill on a shared disk.
 
 use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
@@ -9,10 +9,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// After so long without food a watchdog ends its machine.
+/// The watchdog timeout: the machine is reset if the watchdog is not fed for this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The other end of a named pipe that a node takes for its watchdog.
+/// A fake watchdog: the reading end of a named pipe that the daemon uses as its watchdog device.
 pub(crate) struct Dog {
     pipe: File,
     fed: Option<Instant>,
@@ -26,7 +26,7 @@ impl Dog {
         Self { pipe, fed: None, is_dismissed: false }
     }
 
-    /// For how long it has had nothing; `None` before the first meal.
+    /// Returns the time since the watchdog was last fed, or `None` if it never was.
     pub(crate) fn hunger(&mut self) -> Option<Duration> {
         let mut bytes = [0; 64];
         if let Ok(count @ 1..) = self.pipe.read(&mut bytes) {
@@ -36,7 +36,7 @@ impl Dog {
     }
 }
 
-/// A cluster that counts on the watchdogs of its nodes, with a service on alpha.
+/// Returns a cluster that fences by watchdog, with a service running on alpha.
 fn watched() -> (Lab, [Dog; 2], Diary) {
     let mut lab = Lab::apart();
     let mut dogs = [0, 1].map(|side: usize| {
@@ -56,7 +56,7 @@ fn watched() -> (Lab, [Dog; 2], Diary) {
     (lab, dogs, diary)
 }
 
-/// Alpha's watchdog gets nothing and ends it; only then its service starts on bravo.
+/// Waits for alpha's watchdog to expire and kills alpha. Asserts that the service starts on bravo only afterwards.
 fn starves(lab: &mut Lab, dog: &mut Dog, diary: &Diary) {
     until("the watchdog gets nothing", PATIENCE, || match dog.hunger() {
         Some(hunger) if hunger >= TIMEOUT => Ok(()),

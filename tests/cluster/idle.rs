@@ -1,5 +1,5 @@
-//! What a cluster costs while nothing happens. Memory is judged; processor time is told, since a busy machine says little
-//! (`cargo xtask full idle`).
+//! Measures an idle cluster (`cargo xtask full idle`). Memory use is asserted. CPU time is only printed, because it
+//! depends on machine load.
 
 use crate::lab::Lab;
 use crate::pause;
@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
 
-/// For how long the threads of a process have run.
+/// Returns the CPU time used by all threads of a process.
 fn processor_time(process: u32) -> Duration {
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(process.cast_signed()));
     clock.and_then(nix::time::clock_gettime).expect("the daemon is there").into()
 }
 
-/// The limit: the processor time of a thread that does nothing for so long but to ask two others for a byte at each heartbeat.
+/// Measures the baseline: the CPU time of a thread that only exchanges one byte with two peers per heartbeat, for
+/// `length`.
 fn bare_heartbeats(length: Duration) -> Duration {
     let listener = TcpListener::bind("127.0.0.1:0").expect("there is a loopback");
     let mut peers = [(); 2].map(|()| {

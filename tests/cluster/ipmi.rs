@@ -1,4 +1,4 @@
-//! The distribution's `fence_ipmilan`, and OpenIPMI's BMC whose power switch ends a node of a running cluster.
+//! Fences a node of a running cluster with the distribution's `fence_ipmilan` and OpenIPMI's BMC simulator.
 
 use crate::harness::network::inside;
 use crate::harness::tools::spawn;
@@ -8,7 +8,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// `$1`: the node's daemon.
+/// The chassis control script for the simulated BMC. `$1` is the PID of the node's daemon.
 const CHASSIS: &str = r#"#!/bin/sh
 case "$2 $3 $4" in
     "get power ") if grep -qs '^State:.[^ZX]' "/proc/$1/status"; then echo power:1; else echo power:0; fi ;;
@@ -18,7 +18,8 @@ esac
 
 const COMMANDS: &str = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02\nmc_enable 0x20\n";
 
-/// A BMC at an address of the switch. `chassis` is the program that knows the power, and gets `machine` first.
+/// Starts a simulated BMC at `address` in the switch's namespace. `chassis` is its power control script, which receives
+/// `machine` as its first argument.
 pub(crate) fn bmc(hub: &str, address: &str, folder: &Path, chassis: &str, machine: impl Display) -> Beside {
     let path = |name: &str| folder.join(name);
     install(&path("chassis"), chassis);
@@ -46,7 +47,7 @@ fn a_node_whose_service_does_not_stop_loses_its_power_at_the_second_level() {
     shop.types("stonith create disk fence_scsi --disabled");
     shop.says("resource config disk", "provides=unfencing");
     shop.refuses(&format!("stonith create bmc {ipmi} pasword=x"), "no parameter pasword");
-    // A password in the configuration is worth advice, and no failure.
+    // An inline password causes a warning, not a failure.
     shop.types(&format!("stonith create bmc {ipmi} password=sesame"));
     shop.says("timeline -1", "bmc started");
     shop.does(&[]);

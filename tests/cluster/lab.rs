@@ -1,4 +1,4 @@
-//! The cluster: made, broken, mended, and judged.
+//! The test cluster: setup, fault injection, recovery and final checks.
 
 use crate::harness::cluster::{is_in_sync, is_quiet};
 use crate::harness::configuration::{Files, NODES, RESOURCE};
@@ -22,43 +22,43 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// For everything that a cluster does by itself: it takes seconds, but the machine may have other things to do.
+/// The timeout for automatic cluster actions. They take seconds, but the machine may be busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// The one that has no disk.
+/// The index of the arbiter, which has no disk.
 pub(crate) const ARBITER: usize = 2;
-/// What the volume is called as a service.
+/// The name of the volume's promotable clone.
 pub(crate) const CLONE: &str = "data-clone";
-/// The longest time for which a holder answers without hearing the leader.
+/// The lease: the longest time for which the grant holder serves without contact to the leader.
 pub(crate) const LEASE: Duration = Duration::from_millis(1500);
 
-/// Stands for the end of a machine: its daemon ends, and it is written down how.
+/// The self-fence script for tests. It records the requested action and kills the daemon.
 const END: &str = "#!/bin/sh\necho \"$1\" >>\"${0%/*}/ended\"\nkill -9 $PPID\n";
 
-/// Two nodes and an arbiter.
+/// A test cluster of real daemons: two nodes and an arbiter.
 pub(crate) struct Lab {
     pub(crate) nodes: [Node; 3],
     pub(crate) network: Network,
     is_running: [bool; 3],
-    /// What `cluster init` is told besides.
+    /// An extra timing option for `cluster init`.
     pace: Option<&'static str>,
-    /// Last, so that the files go after those who use them.
+    /// Declared last, so that the files are removed after the daemons have stopped.
     folder: TempDir,
 }
 
 impl Lab {
-    /// A cluster that serves the volume on alpha, with the same data on bravo.
+    /// Starts a cluster that serves the volume on alpha, with bravo in sync.
     pub(crate) fn new() -> Self {
         Self::apart().begun()
     }
 
-    /// The same, and its members lose patience early.
+    /// Like `new`, but with the short timeouts of `--tight`.
     pub(crate) fn tight() -> Self {
         let mut lab = Self::apart();
         lab.pace = Some("--tight");
         lab.begun()
     }
 
-    /// Its members can end themselves, and not the machine that the test runs on.
+    /// Makes self-fencing kill only the daemon, not the machine that runs the test.
     pub(crate) fn mortal(mut self) -> Self {
         let program = self.scratch().join("end");
         install(&program, END);
@@ -68,7 +68,7 @@ impl Lab {
         self
     }
 
-    /// The daemons start, and become that cluster.
+    /// Starts all three daemons and forms the cluster, with the volume served on alpha.
     pub(crate) fn begun(mut self) -> Self {
         self.nodes.iter_mut().for_each(Node::start);
         self.is_running = [true; 3];
@@ -76,12 +76,12 @@ impl Lab {
         self
     }
 
-    /// Alpha and bravo start, and become a cluster without the arbiter; `lines` are typed before it gets the volume.
+    /// Starts alpha and bravo as a cluster without the arbiter. The commands in `lines` run before the volume is added.
     pub(crate) fn begun_as_two(mut self, lines: &[&str]) -> Self {
         (0..2).for_each(|side| self.start(side));
         self.types(0, "cluster init pair");
         told(&self.nodes[1], &["cluster", "join"], &self.types(0, "cluster token"));
-        // Typed without a pause: the force waits until the volume is there.
+        // No wait is needed between these commands: `primary --force` waits for the volume.
         for line in lines.iter().chain(&["resource create data volume promotable", "primary --force data"]) {
             self.types(0, line);
         }
@@ -90,12 +90,12 @@ impl Lab {
         self
     }
 
-    /// What `shimai` prints for these words; it must succeed.
+    /// Runs `shimai` with the arguments in `line` on a node, asserts success, and returns the output.
     pub(crate) fn types(&self, side: usize, line: &str) -> String {
         self.nodes[side].ok(&line.split(' ').collect::<Vec<_>>())
     }
 
-    /// Types them again and again, until the answer or the refusal has this in it.
+    /// Repeats a `shimai` command until its output or error message contains `expected`.
     pub(crate) fn wait_to_read(&self, side: usize, line: &str, expected: &str) {
         until(&format!("`{line}` on {} says {expected:?}", self.nodes[side].name), PATIENCE, || {
             let answer = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
@@ -104,17 +104,17 @@ impl Lab {
         });
     }
 
-    /// Files and namespaces; nothing runs.
+    /// Creates the files and namespaces without starting any daemon.
     pub(crate) fn apart() -> Self {
         Self::with_volumes(1)
     }
 
-    /// The same. Clients use the first.
+    /// Like `apart`, with `volumes` volumes. Clients use the first.
     pub(crate) fn with_volumes(volumes: u16) -> Self {
         assert_root();
         let network = Network::of(3);
         let folder = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
-        // Resyncs are not held back by the clients that write all the time.
+        // Keep the continuous client writes from throttling resyncs.
         let options = Options { volumes, disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() };
         let files = NODES.map(|name| {
             fs::create_dir_all(folder.path().join(name)).expect("the folder is ours");
@@ -150,7 +150,7 @@ impl Lab {
         Self { nodes, network, is_running: [false; 3], pace: None, folder }
     }
 
-    /// The nodes become a cluster, and the volume its service.
+    /// Forms the cluster and adds the volume as a service.
     fn found(&self) {
         let words = ["cluster", "init", "lab"].into_iter().chain(self.pace);
         self.nodes[0].ok(&words.collect::<Vec<_>>());
@@ -163,7 +163,7 @@ impl Lab {
         for node in &self.nodes[..2] {
             node.wait("the volume runs", PATIENCE, |_| true);
         }
-        // Nobody's data counts before somebody says so.
+        // No copy is up to date until the operator forces one.
         until("the first data is declared good", PATIENCE, || {
             let answer = self.nodes[0].shimai(&["primary", "--force", "--yes", RESOURCE]);
             if answer.exit == Some(0) { Ok(()) } else { Err(answer.err) }
@@ -173,14 +173,14 @@ impl Lab {
         self.wait_to_read(ARBITER, "quorum status", "3 of 3");
     }
 
-    /// A client that takes the nodes' own sockets in turn.
+    /// Starts a writer that tries the nodes' NBD sockets in turn, and waits for its first writes.
     pub(crate) fn writer(&self, seed: u64) -> Writer {
         let writer = Writer::start(self.nodes[..2].iter().map(|node| local(node.nbd_socket())).collect(), seed);
         writer.wait_for(50, PATIENCE);
         writer
     }
 
-    /// A client on each node.
+    /// Starts one linearizability-checking client on each node.
     pub(crate) fn witnesses(&self) -> Witnesses {
         Witnesses::start([0, 1].map(|side: usize| self.nodes[side].nbd_socket()))
     }
@@ -192,34 +192,34 @@ impl Lab {
         self.is_running[side] = false;
     }
 
-    /// Asks a node's daemon to end, and waits until it has.
+    /// Shuts a node's daemon down gracefully and waits for it to exit.
     pub(crate) fn end_daemon(&mut self, side: usize) {
         println!("{} is to end", self.nodes[side].name);
         assert_eq!(self.nodes[side].stop(), Some(0), "{}", self.nodes[side].log_tail());
         self.is_running[side] = false;
     }
 
-    /// Starts a daemon that was killed. What it ran comes back by the cluster's plan.
+    /// Starts a stopped daemon. The cluster's scheduler restarts its services.
     pub(crate) fn start(&mut self, side: usize) {
         println!("{} is started", self.nodes[side].name);
         self.nodes[side].start();
         self.is_running[side] = true;
     }
 
-    /// Lets a node's daemon stand still, or go on. Nobody asks it anything meanwhile.
+    /// Freezes (SIGSTOP) or resumes a node's daemon. The lab does not query it while it is frozen.
     pub(crate) fn stand_still(&mut self, side: usize, is_still: bool) {
         println!("{} {}", self.nodes[side].name, if is_still { "stands still" } else { "goes on" });
         self.nodes[side].signal(if is_still { Signal::SIGSTOP } else { Signal::SIGCONT });
         self.is_running[side] = !is_still;
         if is_still {
-            // One thread gets the signal, and has to run to stop the others.
+            // One thread receives the signal, and must be scheduled to stop the others.
             until("all threads stand still", PATIENCE, || {
                 if stands_still(self.nodes[side].process()) { Ok(()) } else { Err("some still run") }
             });
         }
     }
 
-    /// Whether a node's daemon runs and can answer.
+    /// True if the node's daemon is started and not frozen.
     pub(crate) fn is_running(&self, side: usize) -> bool {
         self.is_running[side]
     }
@@ -245,7 +245,7 @@ impl Lab {
         println!("{} serves after {:.1} s", self.nodes[side].name, begun.elapsed().as_secs_f32());
     }
 
-    /// Waits until both disks have everything, and the cluster knows it: only then may either of them be lost.
+    /// Waits until both disks are in sync and in the cluster's in-sync set. Only then may either node be lost.
     pub(crate) fn wait_in_sync(&self) {
         until("both copies are current", PATIENCE, || self.look_in_sync());
     }
@@ -257,12 +257,12 @@ impl Lab {
         if are_in_sync && do_count { Ok(()) } else { Err(format!("{}\n{told}", self.described())) }
     }
 
-    /// A folder for a story's own files.
+    /// Returns a directory for the test's own files.
     pub(crate) fn scratch(&self) -> &std::path::Path {
         self.folder.path()
     }
 
-    /// What the nodes say, for messages.
+    /// Returns a status summary of the running nodes, for failure messages.
     pub(crate) fn described(&self) -> String {
         let running = self.nodes[..2].iter().zip(self.is_running).filter(|(_, is_running)| *is_running);
         let words = running.map(|(node, _)| match node.try_status() {
@@ -272,7 +272,8 @@ impl Lab {
         words.collect::<Vec<_>>().join("\n")
     }
 
-    /// Mends everything, and holds the cluster to its laws.
+    /// Repairs all faults, stops the clients, and checks the invariants: linearizable history, identical disks, and no
+    /// lost acknowledged write.
     pub(crate) fn end(mut self, writer: Writer, witnesses: Witnesses) {
         self.recover(&writer);
         witnesses.stop();
@@ -283,7 +284,7 @@ impl Lab {
         }
     }
 
-    /// Starts who does not run, and gives disks back. Somebody's power may have been cut by another one, be it a moment ago.
+    /// Restarts stopped daemons and reattaches detached disks. This includes a node that its peer has only just fenced.
     pub(crate) fn revive(&mut self) {
         for side in 0..3 {
             if self.is_running[side] && has_ended(self.nodes[side].process()) {
@@ -294,13 +295,13 @@ impl Lab {
                 self.start(side);
             }
             if self.nodes[side].try_status().is_ok_and(|status| status.volumes[0].disk == DiskState::Diskless) {
-                // An old disk is refused until the peer is there.
+                // Attaching a stale disk is refused until the peer is connected.
                 self.nodes[side].shimai(&["attach", RESOURCE]);
             }
         }
     }
 
-    /// Both disks are equal, and all daemons are alive. Nobody writes any more.
+    /// Asserts that both disks are identical and all daemons are alive. Clients must have stopped writing.
     pub(crate) fn check_copies(&mut self) {
         until("nothing is under way", PATIENCE, || {
             let is_done = |node: &Node| node.try_status().is_ok_and(|status| is_in_sync(&status) && is_quiet(&status));
@@ -313,12 +314,12 @@ impl Lab {
         self.nodes.iter_mut().for_each(Node::assert_alive);
     }
 
-    /// All cables are in, all daemons run: the volume is served, and both copies become current.
+    /// Heals the network and restarts all daemons, then waits until writes succeed and both copies are in sync.
     pub(crate) fn recover(&mut self, writer: &Writer) {
         self.recover_while(|| writer.acknowledged());
     }
 
-    /// The same while any client works, of which this says how many writes were answered.
+    /// Like `recover`, for any client. `acknowledged` returns the client's count of acknowledged writes.
     pub(crate) fn recover_while(&mut self, acknowledged: impl Fn() -> u64) {
         println!("everything is mended");
         self.network.heal();
@@ -346,14 +347,14 @@ impl Drop for Lab {
         if let Some(keep) = std::env::var_os("SHIMAI_CLUSTER_LOGS").map(std::path::PathBuf::from) {
             for node in &self.nodes {
                 let story = std::thread::current().name().unwrap_or("story").replace(':', "-");
-                // Whoever wants to read them sees whether they are there.
+                // Ignore errors: a missing log is obvious to its reader.
                 let _ = fs::copy(node.log(), keep.join(format!("{story}-{}.log", node.name)));
             }
         }
     }
 }
 
-/// Whether a child has ended that was not waited for yet.
+/// True if a child process has exited, even if it has not been reaped yet.
 fn has_ended(process: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_none_or(|rest| rest.trim_start().starts_with('Z'))
@@ -364,19 +365,19 @@ fn stands_still(process: u32) -> bool {
     let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("the daemon is there");
     let is_still = |task: std::io::Result<fs::DirEntry>| {
         let stat = fs::read_to_string(task.expect("the daemon is there").path().join("stat")).unwrap_or_default();
-        // The name of the thread may have blanks, and ends with the last bracket.
+        // The thread name may contain spaces, and ends at the last parenthesis.
         stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T'))
     };
     tasks.into_iter().all(is_still)
 }
 
-/// Runs `shimai` with something on its standard input, which must succeed.
+/// Runs `shimai` with `input` on its standard input, and asserts success.
 pub(crate) fn told(node: &Node, words: &[&str], input: &str) {
     let output = telling(node, words, input).wait_with_output().expect("it is our child");
     assert!(output.status.success(), "{}: {words:?}: {output:?}", node.name);
 }
 
-/// The same, without waiting for it.
+/// Starts `shimai` with `input` on its standard input, without waiting for it.
 pub(crate) fn telling(node: &Node, words: &[&str], input: &str) -> std::process::Child {
     let mut command = inside(&node.namespace, SHIMAI);
     command.arg("--config").arg(node.config()).args(["--node", node.name, "--run-dir"]).arg(node.run_dir());

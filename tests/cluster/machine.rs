@@ -1,4 +1,4 @@
-//! Machines on which people type: each sees its own files, devices and processes, and can lose its power.
+//! Test machines for running shell commands. Each has its own files, devices and processes, and can be powered off.
 
 use crate::harness::network::inside;
 use crate::harness::node::{SHIMAI, SHIMAID};
@@ -11,17 +11,17 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Output, Stdio};
 
-/// A machine that runs. Dropped, it has lost its power.
+/// A running test machine, made of namespaces. Dropping it simulates a power loss.
 pub(crate) struct Machine {
     pub(crate) name: &'static str,
-    /// Its standard input is the power switch.
+    /// The machine's first process. Its standard input acts as the power switch.
     first_process: Child,
     process: String,
     folder: PathBuf,
 }
 
 impl Machine {
-    /// Starts it; `folder` is there, with `drbd.conf` and the disk.
+    /// Boots the machine. `folder` must already contain `drbd.conf` and the disk.
     pub(crate) fn boot(name: &'static str, namespace: &str, folder: PathBuf) -> Self {
         fs::create_dir_all(folder.join("bin")).expect("the folder is ours");
         for (program, path) in [("shimai", SHIMAI), ("shimaid", SHIMAID)] {
@@ -47,7 +47,7 @@ impl Machine {
         machine
     }
 
-    /// Types a line for the shell, and gives it something to read.
+    /// Runs a shell command on the machine, with `input` on its standard input.
     pub(crate) fn types(&self, line: &str, input: &[u8]) -> Output {
         let mut command = tool("nsenter");
         command.args(["--target", self.process.trim(), "--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
@@ -55,12 +55,12 @@ impl Machine {
         command.args(["env", "-i", "HOME=/", "LC_ALL=C.UTF-8", &path, "sh", "-c", line]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("nsenter can be run");
-        // Who does not read it does not need it.
+        // The command may exit without reading its input.
         let _ = child.stdin.take().expect("it was piped").write_all(input);
         child.wait_with_output().expect("it is our child")
     }
 
-    /// The end of what its daemon has printed.
+    /// Returns the last 40 lines of the daemon's log.
     pub(crate) fn log_tail(&self) -> String {
         let text = self.read("shimaid.log");
         let lines: Vec<&str> = text.lines().collect();
@@ -74,14 +74,15 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // A machine that has no power has no loop devices either; here they outlive it.
+        // Loop devices outlive the namespaces, so detach them as a real power loss would.
         let losetup = find("losetup");
         let disks = loop_devices(&self.folder);
-        // Its file systems are unmounted by whoever leaves last. That must not be nbdfuse, for whose answer the unmounting waits.
+        // The last user of the mount namespace unmounts its file systems. That must not be nbdfuse, because the unmount
+        // waits for its reply.
         let first = Path::new("/proc").join(self.process.trim());
         let view = File::open(first.join("ns/mnt"));
         kill(&mut self.first_process);
-        // The first process of a machine is gone when all others are.
+        // The init process of a PID namespace exits after all others.
         until(&format!("{}'s processes are gone", self.name), SHORT, || {
             if !self.process.is_empty() && first.exists() { Err("they are not") } else { Ok(()) }
         });
@@ -93,7 +94,7 @@ impl Drop for Machine {
     }
 }
 
-/// Loop devices of files in a folder.
+/// Returns the loop devices backed by files under `folder`.
 fn loop_devices(folder: &Path) -> Vec<PathBuf> {
     let devices = fs::read_dir("/sys/block").expect("sysfs is there").flatten();
     let is_ours = |device: &fs::DirEntry| {

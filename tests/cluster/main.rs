@@ -1,12 +1,13 @@
-//! Clusters of real daemons: two nodes with a replicated volume, an arbiter, clients that write all the time, and misfortunes.
+//! Cluster tests with real daemons: two nodes with a replicated volume, an arbiter, continuously writing clients, and
+//! injected faults.
 //!
-//! Run as root: `RUST_TEST_THREADS=6 cargo test --release --test cluster`; stories mostly wait, so more than one a core can run.
-//! `SHIMAI_CLUSTER_ROUNDS=100` has each random story go on for a hundred rounds, `SHIMAI_CLUSTER_SEED` tells others.
-//! `SHIMAI_CLUSTER_MOVES=100` has the volume moved a hundred times under fio.
-//! `SHIMAI_CLUSTER_LOGS` names a folder that gets what each daemon has printed.
+//! Run as root: `RUST_TEST_THREADS=6 cargo test --release --test cluster`. The tests mostly wait, so several can share
+//! a core. `SHIMAI_CLUSTER_ROUNDS=100` runs each random test for 100 rounds, and `SHIMAI_CLUSTER_SEED` changes the
+//! seed. `SHIMAI_CLUSTER_MOVES=100` moves the volume 100 times under fio. `SHIMAI_CLUSTER_LOGS` names a directory for
+//! the daemons' logs.
 //!
-//! Each story ends with the same laws ([`lab::Lab::end`]): nothing that was acknowledged is lost, no two nodes have answered at a time,
-//! both disks are equal, and the volume is served again.
+//! Each test ends by checking the same invariants ([`lab::Lab::end`]): no acknowledged write is lost, no two nodes
+//! served at the same time, both disks are identical, and the volume is served again.
 
 mod agent_output;
 mod agents;

@@ -1,5 +1,5 @@
-//! Members with something wrong about them: a store from a backup, a calendar that is off, a cable that breaks while they join, a machine
-//! and a link that are full.
+//! Tests of members in bad conditions: a cluster store restored from backup, a wrong wall clock, a link failure during
+//! a join, and saturated CPUs and links.
 
 use crate::faketime;
 use crate::harness::network::inside;
@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 fn a_store_from_a_backup_is_found_out_and_its_member_begins_anew() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(100), lab.witnesses());
-    // Written into the same file only the others can tell it; another file tells it itself.
+    // If the backup overwrites the same file, only the other members can detect it. The member detects a replaced file
+    // itself.
     for (side, is_same_file, number) in [(ARBITER, true, 4), (1, false, 5)] {
         let log = lab.scratch().join(lab.nodes[side].name).join("state/cluster/log");
         lab.kill(side);
@@ -46,7 +47,7 @@ impl Drop for Mounted {
 fn the_log_is_not_begun_on_a_volume() {
     let mut lab = Lab::apart();
     lab.start(0);
-    // As the agent `mount` has it: a loop device of a file among the daemon's sockets.
+    // Mount as the `mount` agent does: a loop device over a file in the daemon's run directory.
     let (disk, state) = (lab.nodes[0].run_dir().join("data.0"), lab.scratch().join("alpha/state"));
     run(tool("mkfs.ext4").arg("-q").arg(&disk).arg("8M"));
     run(tool("mount").args(["-o", "loop"]).arg(disk).arg(&state));
@@ -74,7 +75,7 @@ fn calendars_that_are_an_hour_off_change_nothing() {
     lab.end(writer, witnesses);
 }
 
-/// From before the first packet to after the vote, which comes two looks of the leader later.
+/// The delays range from before the first packet to after the member gets its vote, two leader checks later.
 #[test]
 fn a_cable_that_breaks_at_any_moment_of_a_join_leaves_a_member_or_nothing() {
     let mut lab = Lab::apart();
@@ -104,7 +105,7 @@ fn a_cable_that_breaks_at_any_moment_of_a_join_leaves_a_member_or_nothing() {
 fn nobody_is_given_up_while_a_resync_fills_the_link_and_the_processors_are_busy() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(102), lab.witnesses());
-    // One queue for everything, which the 32 MiB keep full for several leases.
+    // All traffic shares one queue, which the 32 MiB resync keeps full for several leases.
     let narrow = "qdisc add dev wire0 root tbf rate 40mbit burst 64kb latency 100ms";
     run(inside(&lab.network.namespaces[0], "tc").args(narrow.split(' ')));
     lab.types(0, "invalidate-remote data");

@@ -1,4 +1,4 @@
-//! Operators move the volume, again and again, and the clients hardly notice.
+//! Tests of repeated planned moves of the volume under client load.
 
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::{NODES, RESOURCE};
@@ -13,20 +13,20 @@ use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Where clients find the volume, whoever serves it.
+/// The virtual IP that follows the volume.
 const ADDRESS: &str = "10.77.0.100";
 
-/// After so long without an answer the client connects anew, as one with a timeout of its own does.
+/// The client's reply timeout, after which it reconnects.
 const STALENESS: Duration = Duration::from_secs(3);
 
-/// Moves there and back.
+/// The number of moves, in alternating directions.
 const MOVES: usize = 10;
 
-/// What carries bytes between its own input and output and a port. It ends when either side does: only the first `cat` keeps the
-/// output open.
+/// A script that relays standard input and output to the NBD port. It exits when either side closes: only the first
+/// `cat` keeps the output open.
 const RELAY: &str = "exec 3<>/dev/tcp/$0/10809 || exit; cat <&3 & exec >&-; cat >&3; kill $!";
 
-/// The door at the address, for a client that stands at the switch.
+/// Returns a connector that opens the volume through the virtual IP, from the switch's namespace.
 fn through_the_address(hub: &str) -> Door {
     let hub = hub.to_owned();
     Box::new(move || {
@@ -36,17 +36,17 @@ fn through_the_address(hub: &str) -> Door {
         relay.args(["-c", RELAY, ADDRESS]).stderr(Stdio::null());
         relay.stdin(std::os::fd::OwnedFd::from(theirs)).stdout(std::os::fd::OwnedFd::from(output));
         let mut child = relay.spawn().map_err(|error| error.to_string())?;
-        // Nobody else holds its ends of the pair: when it has gone, the connection has.
+        // Close our copies of the relay's socket end, so that the connection closes when the relay exits.
         drop(relay);
         std::thread::spawn(move || child.wait());
         let mut nbd = Nbd::over(ours, RESOURCE)?;
-        // A host that has lost the address cannot say goodbye from it.
+        // A host that has lost the address cannot close the connection, so set a timeout.
         nbd.set_patience(STALENESS)?;
         Ok(nbd)
     })
 }
 
-/// Clients find the volume at an address.
+/// Returns a cluster with a virtual IP colocated with the volume.
 fn lab() -> Lab {
     let lab = Lab::new();
     let address = format!("ip={ADDRESS}");
@@ -54,7 +54,7 @@ fn lab() -> Lab {
     lab
 }
 
-/// Moves the volume to the other node, now and then because the one it is on needs care.
+/// Moves the volume to the other node. Every fifth move uses `node standby`.
 fn go(lab: &Lab, number: usize) {
     let (from, to) = (number % 2, (number + 1) % 2);
     if number % 5 == 4 {
@@ -82,16 +82,17 @@ fn ten_moves_lose_nothing_and_a_client_follows_the_address() {
     lab.end(writer, witnesses);
 }
 
-/// QEMU's client, as virtual machines have it: when its connection is lost it finds the address again, and repeats what was not answered.
+/// QEMU's NBD client, as virtual machines use it, re-exported by qemu-nbd. It reconnects to the virtual IP and retries
+/// unacknowledged requests.
 struct Follower {
     child: Child,
-    /// Where programs find the volume that do not connect anew.
+    /// The URI of the re-export, for programs that cannot reconnect.
     uri: String,
 }
 
 impl Follower {
     fn start(lab: &Lab) -> Self {
-        // A host that has lost the address cannot say goodbye from it: whoever has it now says so when he is asked.
+        // A host that has lost the address cannot close the connection. A keepalive makes the new owner reset it.
         let impatient = "cd /proc/sys/net/ipv4; for name in time intvl; do echo 1 >tcp_keepalive_$name; done";
         run(inside(&lab.network.hub, "sh").args(["-c", impatient]));
         let socket = lab.scratch().join("follower.nbd");
@@ -119,7 +120,7 @@ impl Drop for Follower {
     }
 }
 
-/// As many as `SHIMAI_CLUSTER_MOVES` says.
+/// `SHIMAI_CLUSTER_MOVES` sets the number of moves.
 #[test]
 fn planned_moves_are_no_error_for_a_client_that_verifies_what_it_writes() {
     let moves = std::env::var("SHIMAI_CLUSTER_MOVES").map_or(5, |text| text.parse().expect("a number of moves"));

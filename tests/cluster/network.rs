@@ -1,4 +1,5 @@
-//! A switch with nodes at it, made of network namespaces. Each cable can be pulled, and each direction between two nodes be lost.
+//! A switch and its nodes, made of network namespaces. Each node can be unplugged, and traffic can be dropped per
+//! direction.
 
 use crate::harness::configuration::PORT;
 use crate::harness::network::{address, inside, sweep};
@@ -6,19 +7,19 @@ use crate::harness::tools::{output, run, tool};
 use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Begins the name of each namespace; the process id follows.
+/// The prefix of namespace names. The process id follows it.
 const PREFIX: &str = "shimai-cluster-";
 /// A node's interface.
 const INTERFACE: &str = "wire0";
 
-/// Makes names unlike within the process.
+/// A counter that makes namespace names unique within the process.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// The namespaces; removed when dropped.
+/// The network namespaces of one test. Dropping it deletes them.
 pub(crate) struct Network {
-    /// Of the nodes.
+    /// The namespace of each node.
     pub(crate) namespaces: Vec<String>,
-    /// Where the switch is, and the clients.
+    /// The namespace of the switch and the clients.
     pub(crate) hub: String,
 }
 
@@ -49,18 +50,18 @@ impl Network {
         network
     }
 
-    /// What one node sends to another is lost from now on.
+    /// Drops all packets from node `from` to node `to`.
     pub(crate) fn lose(&self, from: usize, to: usize) {
         self.drop_at(to, &["-s", &address(from)]);
     }
 
-    /// What two nodes send to each other is lost.
+    /// Drops all packets between two nodes, in both directions.
     pub(crate) fn part(&self, one: usize, other: usize) {
         self.lose(one, other);
         self.lose(other, one);
     }
 
-    /// Replication is lost between the two that have disks; all else passes.
+    /// Drops only the replication traffic between the two data nodes.
     pub(crate) fn lose_replication(&self) {
         let port = PORT.to_string();
         for side in 0..2 {
@@ -69,12 +70,12 @@ impl Network {
         }
     }
 
-    /// A node's cable is pulled.
+    /// Takes a node's switch port down.
     pub(crate) fn unplug(&self, side: usize) {
         ip(&["-n", &self.hub, "link", "set", &port(side), "down"]);
     }
 
-    /// Everything passes again.
+    /// Removes all drop rules and brings all ports up.
     pub(crate) fn heal(&self) {
         for (side, namespace) in self.namespaces.iter().enumerate() {
             run(inside(namespace, "iptables").args(["-w", "-F", "INPUT"]));
@@ -91,7 +92,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for namespace in self.namespaces.iter().chain([&self.hub]) {
-            // Making it may have failed half way.
+            // Setup may have failed before creating this namespace.
             let _ = output(tool("ip").args(["netns", "del", namespace]));
         }
     }

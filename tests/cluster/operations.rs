@@ -1,4 +1,4 @@
-//! What operators type every day, through running daemons. Most of it on the arbiter, which has no agents.
+//! Tests of everyday admin commands on running daemons. Most run on the arbiter, which has no agents.
 
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{kill, run, spawn};
@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-/// Runs as long as there is a file, does not stop while there is another, and writes down what it does.
+/// A test OCF agent that logs its actions. The service runs while `runs-NODE` exists, and fails to stop while
+/// `stuck-NODE` exists.
 const AGENT: &str = r#"#!/bin/sh
 cd "$OCF_ROOT" || exit 1
 node=$OCF_RESKEY_CRM_meta_on_node
@@ -26,7 +27,7 @@ esac
 echo "$1 $node" >>diary
 "#;
 
-/// One of several, which writes down what it was told, too.
+/// A test OCF agent for several instances, which also logs its `sign` parameter.
 const STALL: &str = r#"#!/bin/sh
 cd "$OCF_ROOT" || exit 1
 note=$OCF_RESOURCE_INSTANCE-$OCF_RESKEY_CRM_meta_on_node
@@ -45,12 +46,12 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
-    /// It runs on alpha.
+    /// Starts a cluster with `shop` running on alpha.
     pub(crate) fn open() -> Self {
         Self::open_in(Lab::apart())
     }
 
-    /// The same on nodes that have not begun yet.
+    /// Like `open`, from a `Lab` that has not been started.
     pub(crate) fn open_in(mut lab: Lab) -> Self {
         install(&lab.scratch().join("resource.d/lab/shop"), AGENT);
         let root = lab.scratch().display().to_string();
@@ -71,7 +72,7 @@ impl Shop {
         assert!(answer.exit != Some(0) && (answer.err.contains(why) || answer.out.contains(why)), "{line}: {answer:?}");
     }
 
-    /// Waits until a command says something.
+    /// Repeats a command on the arbiter until it succeeds and prints `wanted`.
     pub(crate) fn says(&self, line: &str, wanted: &str) {
         until(wanted, PATIENCE, || {
             let said = self.lab.nodes[ARBITER].shimai(&line.split(' ').collect::<Vec<_>>());
@@ -79,7 +80,7 @@ impl Shop {
         });
     }
 
-    /// Waits until the agent has done exactly this since the last time, and the cluster is at rest.
+    /// Waits until the agent has logged exactly `expected` since the last call, and the cluster is idle.
     pub(crate) fn does(&self, expected: &[&str]) {
         let path = self.lab.scratch().join("diary");
         until(&expected.join(", "), PATIENCE, || {
@@ -101,7 +102,7 @@ impl Shop {
     }
 }
 
-/// A program that runs as long as the story does.
+/// A background process that is killed on drop.
 pub(crate) struct Beside(pub(crate) Child);
 
 impl Drop for Beside {
@@ -110,7 +111,8 @@ impl Drop for Beside {
     }
 }
 
-/// Written by another process: nobody here has it open for writing when it is run.
+/// Writes an executable script. A child process writes it, so that this process has no write descriptor when it runs
+/// (ETXTBSY).
 pub(crate) fn install(path: &Path, text: &str) {
     run(Command::new("sh")
         .args(["-c", r#"mkdir -p "${1%/*}" && printf %s "$0" >"$1" && chmod 755 "$1""#, text])
@@ -219,7 +221,7 @@ fn a_service_is_moved_left_alone_and_given_up_as_operators_say() {
     shows("No status");
 }
 
-/// To forget it is a step for the log, which is out of reach.
+/// Removing the deleted service's state needs a log entry, which cannot be committed without quorum.
 #[test]
 fn a_node_that_loses_the_majority_while_a_deleted_service_stops_comes_to_rest() {
     let mut shop = Shop::open();

@@ -1,11 +1,11 @@
-//! Two members without a third vote, each of which can have the other's power cut: one that is left goes on by itself.
+//! Tests of two-node failover with power fencing and no third vote. The survivor continues automatically.
 
 use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
 use std::fs;
 use std::path::Path;
 
-/// A pair that serves the volume on alpha, and has agreed on what it does when one of them is lost.
+/// Starts a two-node cluster that serves the volume on alpha, with two-node failover armed.
 pub(crate) fn pair() -> Lab {
     begin_pair(Lab::apart())
 }
@@ -28,7 +28,7 @@ fn wait_until_armed(lab: &Lab) {
     (0..2).for_each(|side| lab.wait_to_read(side, "quorum explain", "fences it and continues alone"));
 }
 
-/// Whose power was cut so far.
+/// Returns the names of the nodes powered off so far, one per line.
 fn switched(lab: &Lab) -> String {
     fs::read_to_string(lab.scratch().join("switched")).unwrap_or_default()
 }
@@ -68,7 +68,7 @@ fn of_two_that_do_not_hear_each_other_the_one_that_serves_is_left() {
     until("bravo's power is cut", PATIENCE, || if switched(&lab) == "bravo\n" { Ok(()) } else { Err(switched(&lab)) });
     writer.wait_for(1000, PATIENCE);
     assert!(lab.is_primary(0) && writer.sessions() == sessions, "{} sessions", writer.sessions());
-    // It has ended, and only its parent does not know it yet.
+    // The daemon is already dead, but has not been reaped yet.
     lab.kill(1);
     lab.end(writer, witnesses);
 }

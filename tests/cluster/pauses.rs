@@ -1,4 +1,4 @@
-//! A daemon stands still for longer than its lease, and does not know it.
+//! Tests in which a daemon is frozen with SIGSTOP for more or less than its lease.
 
 use crate::lab::{Lab, PATIENCE};
 use std::time::Instant;
@@ -9,7 +9,7 @@ fn a_primary_that_stood_still_answers_nothing_when_it_wakes_and_steps_down() {
     let (writer, witnesses) = (lab.writer(10), lab.witnesses());
     lab.stand_still(0, true);
     let stopped = Instant::now();
-    // What it does not answer keeps the writer waiting, so the witness is asked.
+    // The writer is stuck on the frozen node, so use the witness to see that bravo serves.
     lab.wait_served_by(1);
     crate::harness::wait::until("the other node answers", PATIENCE, || {
         if witnesses.has_answered_since(1, stopped) { Ok(()) } else { Err("not yet") }

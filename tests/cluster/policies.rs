@@ -1,11 +1,11 @@
-//! A program of the operator's that says where services go, and fencing devices by which nodes have to let themselves in.
+//! Tests of the placement program (`policy-exec`), and of fence devices that require unfencing.
 
 use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
 use crate::operations::{Shop, install};
 use std::fs;
 
-/// Keeps what it is told, and answers what stands in a file.
+/// A placement program that appends its input to `told` and prints the file `answer`.
 const POLICY: &str = "#!/bin/sh\ncd \"${0%/*}\" && cat >>told && cat answer\n";
 
 #[test]
@@ -16,7 +16,7 @@ fn a_program_says_where_services_go_and_a_bad_answer_changes_nothing() {
     let mut round = 0;
     let mut answers = |shop: &Shop, answer: &str| {
         fs::write(folder.join("answer"), answer).expect("the folder is ours");
-        // Something that it is told has changed.
+        // Change the program's input, so that it runs again.
         round += 1;
         shop.types(&format!("node attribute alpha round={round}"));
     };
@@ -36,7 +36,7 @@ fn a_program_says_where_services_go_and_a_bad_answer_changes_nothing() {
     answers(&shop, r#"{"shop": ["alpha"], "data-clone": ["bravo"]}"#);
     shop.does(&["start alpha"]);
 
-    // A configuration from before its answer is not planned by.
+    // The scheduler must not act on a loaded configuration until the program's constraints are in it again.
     let saved = folder.join("saved").display().to_string();
     answers(&shop, r#"{"shop": [], "data-clone": ["bravo"]}"#);
     shop.does(&["stop alpha"]);
@@ -47,7 +47,7 @@ fn a_program_says_where_services_go_and_a_bad_answer_changes_nothing() {
     shop.says("constraint list", "policy-exec-shop");
     shop.does(&[]);
 
-    // One that hangs keeps nobody from taking over.
+    // A hanging program does not block a failover.
     shop.lab.wait_in_sync();
     shop.types("property set policy-exec=/usr/bin/yes");
     shop.says("cluster status", "did not exit within");
@@ -60,7 +60,8 @@ fn a_program_says_where_services_go_and_a_bad_answer_changes_nothing() {
     });
 }
 
-/// In the form of `fence_scsi`: who has a key may use the disk. No key is given while there is a file `broken`.
+/// A fence agent modelled on `fence_scsi`: a node with a key may use the disk. Unfencing fails while the file `broken`
+/// exists.
 const KEYS: &str = r#"#!/bin/sh
 cd "${0%/*}" || exit 1
 while IFS='=' read -r name value; do
@@ -97,7 +98,7 @@ fn a_node_that_was_put_out_runs_nothing_until_it_has_rebooted_and_let_itself_in(
     shop.types("constraint location shop prefers alpha=50");
     shop.types("property set stonith-enabled=true");
     switched(&["on alpha", "on bravo"]);
-    // Other keys are no reason to think that one was fenced.
+    // Changed keys must not be mistaken for having been fenced.
     for node in ["alpha", "bravo"] {
         fs::remove_file(folder.join(format!("key-{node}"))).expect("it was let in");
     }

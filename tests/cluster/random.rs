@@ -1,4 +1,4 @@
-//! Misfortunes at random, one or two at a time, as a seed has it.
+//! Tests with seeded random faults, one or two at a time.
 
 use crate::harness::load::Dice;
 use crate::harness::network::inside;
@@ -12,12 +12,12 @@ use crate::tiebreakers::begin_with_disk;
 use std::process::Child;
 use std::time::Duration;
 
-/// For how long things are broken, at most.
+/// The longest duration of a fault, in milliseconds.
 const TROUBLE_MS: u64 = 6000;
 
 const ADDRESS: &str = "10.77.0.100/24";
 
-/// One thing goes wrong. What stands still is woken at the end of the round.
+/// Injects one random fault. A frozen node is added to `still`, to be resumed at the end of the round.
 fn strike(lab: &mut Lab, dice: &mut Dice, still: &mut Vec<usize>) {
     let (side, other) = (dice.below(3) as usize, 1 + dice.below(2) as usize);
     let other = (side + other) % 3;
@@ -50,7 +50,7 @@ fn strike(lab: &mut Lab, dice: &mut Dice, still: &mut Vec<usize>) {
     }
 }
 
-/// Now and then an operator is at work, and the misfortune meets some step of that. It may be refused, or never be answered.
+/// Sometimes starts an admin command, so that the fault interrupts it. The command may be refused or never get a reply.
 fn operate(lab: &Lab, dice: &mut Dice) -> Option<Child> {
     let lines =
         ["resource move data alpha --promoted", "resource move data bravo --promoted", "service freeze data-clone"];
@@ -61,7 +61,7 @@ fn operate(lab: &Lab, dice: &mut Dice) -> Option<Child> {
     Some(typed)
 }
 
-/// The service and the address are where the volume is served, and nowhere else. Nobody has cleaned up.
+/// Waits until the service and the virtual IP run only on the Primary, without any `resource cleanup`.
 fn wait_for_services(lab: &mut Lab, service: &Diary) {
     until("all runs on the node that serves", PATIENCE, || {
         lab.revive();
@@ -116,7 +116,7 @@ fn suffer(begin: fn(Lab) -> Lab, story: u64, misfortunes: u64) {
             strike(&mut lab, &mut dice, &mut still);
             crate::pause(Duration::from_millis(dice.below(TROUBLE_MS)));
         }
-        // Who is back before the others has to wait for somebody, or may go on.
+        // Sometimes restart the arbiter first, to vary the order in which members return.
         if dice.below(2) == 0 && !lab.is_running(ARBITER) && !still.contains(&ARBITER) {
             lab.start(ARBITER);
         }
@@ -127,7 +127,7 @@ fn suffer(begin: fn(Lab) -> Lab, story: u64, misfortunes: u64) {
             typed.wait().expect("it is our child");
             until("nothing is frozen", PATIENCE, || {
                 lab.revive();
-                // Who has changed the configuration knows all that was changed before.
+                // After a node has changed the configuration, it has applied all earlier changes.
                 let is_current =
                     lab.nodes[0].shimai(&["node", "attribute", "alpha", &format!("round={round}")]).exit == Some(0);
                 let answer = lab.nodes[0].shimai(&["service", "unfreeze", "data-clone", "--force"]);
@@ -146,7 +146,7 @@ fn suffer(begin: fn(Lab) -> Lab, story: u64, misfortunes: u64) {
     lab.end(writer, witnesses);
 }
 
-/// Stories of the same kind, each with a seed of its own: many labs suffer more in an hour than one.
+/// Defines random tests, each with its own seed. Parallel clusters cover more faults per hour than one.
 macro_rules! stories {
     ($($name:ident: $lab:expr, $story:literal, $misfortunes:literal;)*) => {
         $(#[test]

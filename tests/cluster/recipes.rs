@@ -13,19 +13,19 @@ fn build(title: &str) -> Site {
 
 fn query(site: &Site, query: &str) -> Result<String, String> {
     let address = format!("host={}100 user=postgres dbname=postgres connect_timeout=3", ADDRESSES[1]);
-    // A host that has lost the address cannot say goodbye from it.
+    // A host that has lost the address cannot close the connection, so use keepalives.
     let patience = " keepalives_idle=1 keepalives_interval=1 keepalives_count=3 tcp_user_timeout=4000";
     site.client("psql", &["-X", "-A", "-t", "-q", "-c", query, &(address + patience)])
 }
 
-/// Writes rows one after the other while the machine dies; every committed one is there afterwards.
+/// Inserts rows before and after the server is lost, and asserts that every committed row survives.
 fn lose_no_row(mut site: Site, lose_the_server: impl FnOnce(&mut Site)) {
     until("the database answers", LONG, || query(&site, "CREATE TABLE IF NOT EXISTS book (number int PRIMARY KEY)"));
     let (mut next, mut committed) = (0, BTreeSet::new());
     let mut write = |site: &Site, more: usize| {
         let goal = committed.len() + more;
         until(&format!("{more} more rows are committed"), LONG, || {
-            // One that has failed may be there all the same.
+            // A failed insert may still have been committed, so never reuse a number.
             next += 1;
             let number = next;
             query(site, &format!("INSERT INTO book VALUES ({number})"))?;

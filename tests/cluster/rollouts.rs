@@ -54,6 +54,6 @@ fn a_node_goes_back_by_itself_when_the_one_that_asks_is_lost() {
     });
     lab.kill(1);
     assert!(!asker.wait().expect("it is our child").success());
-    // Bravo comes back with the old addresses, and finds alpha there.
+    // Bravo restarts with the old addresses, to which alpha must have rolled back.
     lab.end(writer, witnesses);
 }

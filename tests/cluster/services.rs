@@ -8,7 +8,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Starts, stops and watches nothing but a note for each network namespace, and writes down what it was told. `$1`: what to do.
+/// A fake service that keeps one marker file per network namespace and logs its starts and stops. `$1` is the action.
 const DIARY: &str = r#"#!/bin/sh
 cd "${0%/*}" || exit 1
 me=$(stat -L -c %i /proc/self/ns/net)
@@ -19,15 +19,15 @@ case $1 in
 esac
 "#;
 
-/// The service, as its own diary tells of it.
+/// A test service whose log shows where it was started and stopped.
 pub(crate) struct Diary {
     folder: PathBuf,
-    /// What it calls the nodes.
+    /// The name of each node in the log: the inode of its network namespace.
     names: [String; 2],
 }
 
 impl Diary {
-    /// The service becomes one of the cluster.
+    /// Adds the service to the cluster, colocated with and ordered after the promoted volume.
     pub(crate) fn begin(lab: &Lab) -> Self {
         let folder = lab.scratch().join("service");
         fs::create_dir(&folder).expect("the folder is ours");
@@ -57,12 +57,12 @@ impl Diary {
         });
     }
 
-    /// From now on it cannot be stopped there.
+    /// Makes every later stop of the service fail on `side`.
     pub(crate) fn jam(&self, side: usize) {
         fs::write(self.folder.join(format!("stuck-{}", self.names[side])), "").expect("the folder is ours");
     }
 
-    /// A node has ended without stopping anything.
+    /// Records that the service died with node `side`, without a stop action.
     pub(crate) fn lose(&self, side: usize) {
         let name = &self.names[side];
         fs::remove_file(self.folder.join(format!("runs-{name}"))).expect("it ran there");
@@ -112,7 +112,8 @@ fn a_service_follows_its_volume_and_an_isolated_node_stops_it_by_itself() {
     lab.end(writer, witnesses);
 }
 
-/// A server that holds a lock, out of its agent's process group and environment; its stop hangs as long as it lives. `$2`: its name.
+/// A server that holds a lock and leaves its agent's process group and environment. Its stop action hangs while it
+/// lives. `$2` is its name.
 const STUBBORN: &str = r#"cd "${0%/*}" || exit 1
 note=$2-$(stat -L -c %i /proc/self/ns/net)
 case $1 in
@@ -136,7 +137,7 @@ fn what_does_not_stop_on_an_isolated_node_is_killed_before_it_starts_elsewhere()
         lab.wait_to_read(0, &format!("status {name}"), "Started alpha");
     };
     lab.types(0, "node standby bravo");
-    // The stop of the first one is never begun.
+    // The stop of `second` hangs, so the stop of `first` never starts.
     create("first");
     create("second");
     lab.types(0, "resource defaults resource-stickiness=100");

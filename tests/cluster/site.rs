@@ -1,4 +1,4 @@
-//! Machines that have become a cluster by what a page says: its commands are typed as they stand there.
+//! Builds a cluster of test machines by running the commands of a documentation page verbatim.
 
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
@@ -10,25 +10,26 @@ use std::fs;
 use std::process::Output;
 use tempfile::TempDir;
 
-/// What a page says is changed: the network in which machines find each other, and clients the service.
+/// The address prefix used in the documentation, and the test network's prefix that replaces it.
 pub(crate) const ADDRESSES: [&str; 2] = ["10.0.0.", "10.77.0."];
 
-/// Where a page's disks are.
+/// The directory of the backing disks in the documentation.
 const DISKS: &str = "/dev/vg/";
 
-/// Room for a database.
+/// The size of each disk, large enough for a database.
 const DISK_BYTES: u64 = 192 << 20;
 
 /// The machines of a cluster.
 pub(crate) struct Site {
     machines: Vec<Option<Machine>>,
     network: Network,
-    /// Last, so that the files go after those who use them.
+    /// Declared last, so that the files are removed after the machines have stopped.
     _folder: TempDir,
 }
 
 impl Site {
-    /// Follows a section of a page. Machines have the configuration that stands in it, or at the page's beginning.
+    /// Boots the machines in `names` and runs the commands of section `title`. The configuration file comes from that
+    /// section, or else from the top of the page.
     pub(crate) fn build(page: &str, title: &str, names: &[&'static str]) -> Self {
         assert_root();
         for program in ["nbdfuse", "nbdinfo", "losetup", "psql", "nginx", "curl"] {
@@ -63,12 +64,12 @@ impl Site {
         site
     }
 
-    /// Types a command where it belongs.
+    /// Runs a command on the machines that its comment names, by default the first.
     fn follow(&self, line: &str, last_service: Option<&str>) {
         println!("{line}");
         let (command, comment) = line.split_once(" # ").unwrap_or((line, ""));
         match last_service {
-            // Others need what is there by then.
+            // A command other than `shimai` may depend on the last service, so wait for it.
             Some(service) if !command.starts_with("shimai ") => self.wait_started(service),
             _ => {}
         }
@@ -88,7 +89,7 @@ impl Site {
         }
     }
 
-    /// Those that have power.
+    /// Returns the machines that are powered on.
     fn machines(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().flatten()
     }
@@ -105,7 +106,7 @@ impl Site {
         });
     }
 
-    /// What a machine that runs answers.
+    /// Runs a command on the first running machine, and returns its standard output and error.
     pub(crate) fn says(&self, line: &str) -> String {
         let answer = self.machines().next().expect("one is left").types(line, &[]);
         String::from_utf8_lossy(&answer.stdout).into_owned() + &String::from_utf8_lossy(&answer.stderr)
@@ -134,12 +135,12 @@ impl Site {
         println!("{name} loses its power");
         let is_it = |machine: &Option<Machine>| machine.as_ref().is_some_and(|machine| machine.name == name);
         let side = self.machines.iter().position(is_it).expect("it has power");
-        // Addresses are the namespace's, which has its own.
+        // The addresses belong to the network namespace, which outlives the machine.
         self.network.unplug(side);
         drop(self.machines[side].take());
     }
 
-    /// Pulls the plug of the machine that serves the volume `data`, when the other one has everything.
+    /// Waits until both copies of `data` are in sync, then powers off the node that serves it.
     pub(crate) fn lose_the_one_that_serves(&mut self) {
         let serving = until("both copies are current", LONG, || {
             let status = self.says("shimai status");
@@ -149,7 +150,7 @@ impl Site {
         self.lose(serving);
     }
 
-    /// Runs a client, which stands at the switch.
+    /// Runs a client program in the switch's namespace.
     pub(crate) fn client(&self, program: &str, arguments: &[&str]) -> Result<String, String> {
         let answer = output(inside(&self.network.hub, program).args(arguments));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -168,7 +169,7 @@ impl Drop for Site {
     }
 }
 
-/// What a command that went well has printed.
+/// Asserts that a command succeeded, and returns its standard output.
 fn good(machine: &Machine, command: &str, answer: &Output) -> String {
     assert!(answer.status.success(), "{}: {command}: {answer:?}\n{}", machine.name, machine.log_tail());
     String::from_utf8_lossy(&answer.stdout).into_owned()
@@ -182,7 +183,7 @@ pub(crate) fn section<'a>(page: &'a str, title: &str) -> &'a str {
 
 /// The first fenced block of that language in a text.
 pub(crate) fn block<'a>(text: &'a str, language: &str) -> Option<&'a str> {
-    // Every second part is inside.
+    // Every second part is inside a fence.
     let blocks = text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     blocks.into_iter().find(|(known, _)| *known == language).map(|(_, block)| block)
 }
@@ -192,7 +193,8 @@ pub(crate) fn further(section: &str) -> &str {
     section.split_once("```sh").and_then(|(_, rest)| rest.split_once("```")).expect("it has commands").1
 }
 
-/// The commands of a section, as a shell takes them: a line may end within a word or before another one.
+/// Returns the commands in a section's first `sh` block. Lines that end in a backslash or inside single quotes are
+/// joined.
 pub(crate) fn commands(section: &str) -> Vec<String> {
     let block = block(section, "sh").expect("it has commands").replace(ADDRESSES[0], ADDRESSES[1]);
     let mut found: Vec<String> = Vec::new();

@@ -1,4 +1,4 @@
-//! Who may write, where clients and people try to go round the record.
+//! Tests in which clients and operators try to write without a grant.
 
 use crate::harness::nbd::Nbd;
 use crate::lab::{ARBITER, LEASE, Lab, PATIENCE};
@@ -59,7 +59,7 @@ fn an_operator_who_answers_for_all_others_goes_past_the_log_and_every_status_say
     lab.check_copies();
 }
 
-/// Bravo belongs to no cluster: on the link it offers no grants, as a kernel does.
+/// Bravo is not a cluster member, so like kernel DRBD it does not offer grants on the replication link.
 #[test]
 fn beside_a_peer_without_grants_the_manager_only_watches() {
     let mut lab = Lab::apart();

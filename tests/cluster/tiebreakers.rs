@@ -1,11 +1,12 @@
-//! Two members whose third vote is a disk that they share, and checks that can only forbid.
+//! Tests of the quorum disk, weighted votes, and the `quorum-ping` and `quorum-exec` checks, which can only block a
+//! takeover.
 
 use crate::harness::tools::find;
 use crate::lab::{LEASE, Lab, PATIENCE};
 use crate::pause;
 use std::fs;
 
-/// Two that serve the volume on alpha.
+/// Starts two nodes with a quorum disk, serving the volume on alpha.
 pub(crate) fn with_disk() -> Lab {
     begin_with_disk(Lab::apart())
 }

@@ -9,7 +9,7 @@ const PAGE: &str = include_str!("../../docs/guide/examples.md");
 const FARM: [&str; 5] = ["alpha", "bravo", "charlie", "delta", "echo"];
 const SERVICES: [&str; 3] = ["mail", "shop", "wiki"];
 
-/// Where each service of a farm runs now.
+/// Returns the node on which each of `SERVICES` runs.
 fn homes(site: &Site) -> Result<Vec<String>, String> {
     let status = site.says("shimai status");
     let home = |service: &&str| {
@@ -19,7 +19,7 @@ fn homes(site: &Site) -> Result<Vec<String>, String> {
     SERVICES.iter().map(home).collect::<Option<_>>().ok_or_else(|| status.clone())
 }
 
-/// Waits until each service has a machine of its own, and says which.
+/// Waits until each service runs on a different node, and returns the nodes.
 fn wait_apart(site: &Site) -> Vec<String> {
     until("each service has a machine of its own", LONG, || {
         let homes = homes(site)?;
@@ -28,7 +28,7 @@ fn wait_apart(site: &Site) -> Vec<String> {
     })
 }
 
-/// Where each service would run without some machines, as `simulate` says.
+/// Returns where `shimai simulate` places each service if the nodes in `lost` fail.
 fn forecast(site: &Site, homes: &[String], lost: &[&str]) -> Vec<Option<String>> {
     let lost: Vec<String> = lost.iter().map(|name| format!("--fail {name}")).collect();
     let told = site.says(&format!("shimai simulate {}", lost.join(" ")));
@@ -43,7 +43,8 @@ fn forecast(site: &Site, homes: &[String], lost: &[&str]) -> Vec<Option<String>>
     SERVICES.iter().zip(homes).map(home).collect()
 }
 
-/// Loses every machine by forecast, and every two, and counts the services that wait: at most so many of both.
+/// Simulates every loss of one and of two nodes. At most `waiting[0]` and `waiting[1]` services, respectively, may stay
+/// stopped.
 fn forecast_all(site: &Site, homes: &[String], waiting: [usize; 2]) {
     until("all members have their votes", LONG, || {
         let told = site.says("shimai cluster status --json");
@@ -67,7 +68,7 @@ fn one_machine_stands_in_for_any_of_three() {
     let mut site = Site::build(PAGE, "N+1", &FARM);
     let homes = wait_apart(&site);
     forecast_all(&site, &homes, [0, 1]);
-    // The first one is asked what runs where.
+    // Keep the first node, which runs the status queries.
     let lost = homes.iter().find(|home| *home != FARM[0]).expect("there are three");
     site.lose(lost);
     let after = wait_apart(&site);

@@ -1,4 +1,4 @@
-//! Cables between namespaces, as the demonstration lays them.
+//! Tests the veth links between namespaces that `shimai demo` uses.
 
 use shimai::io::namespace::Namespace;
 use shimai::io::netlink::{Address, Netlink};
@@ -6,7 +6,7 @@ use shimai::io::wires::End;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-/// Numbers of the two ends, and their addresses.
+/// The interface index and address of the near end. `FAR` is the other end.
 const NEAR: (u32, Ipv4Addr) = (107, Ipv4Addr::new(192, 0, 2, 1));
 const FAR: (u32, Ipv4Addr) = (109, Ipv4Addr::new(192, 0, 2, 2));
 
@@ -20,7 +20,7 @@ fn socket((_, address): (u32, Ipv4Addr)) -> UdpSocket {
     socket
 }
 
-/// Whether one of so many words arrives.
+/// True if at least one of `tries` datagrams arrives.
 fn passes(from: &UdpSocket, to: &UdpSocket, tries: u32) -> bool {
     (0..tries).any(|_| {
         let _ = from.send_to(b"?", to.local_addr().expect("it is bound"));
@@ -28,7 +28,7 @@ fn passes(from: &UdpSocket, to: &UdpSocket, tries: u32) -> bool {
     })
 }
 
-/// In a thread of its own, whose namespaces end with it.
+/// Runs in its own thread, so that its namespaces disappear with it.
 #[test]
 fn a_cable_carries_in_both_directions_until_one_is_misdirected() {
     let story = || {
@@ -46,7 +46,7 @@ fn a_cable_carries_in_both_directions_until_one_is_misdirected() {
         near.enter().expect("it is there");
         assert!(passes(&one, &other, 100) && passes(&other, &one, 100));
         here.misdirect(NEAR.0, FAR.1).expect("it can be");
-        // What is under way still arrives.
+        // Drain the datagrams that were already in flight.
         while other.recv(&mut [0]).is_ok() {}
         assert!(!passes(&one, &other, 3) && passes(&other, &one, 100), "one direction is lost, and no other");
         for _ in 0..2 {

@@ -1,7 +1,8 @@
-//! Who answers when: a small client for each node that never goes anywhere else.
+//! Witness clients, one fixed to each node, that check which node serves when.
 //!
-//! Both read and write the same few blocks whenever their nodes let them, each write with a number of its own. What they see must be
-//! linearizable (`history`). And a session belongs to one tenure: once the other node has served, nothing that is asked in it is answered.
+//! Both read and write the same few blocks whenever their node allows it, and every write has a unique value. The
+//! history must be linearizable (`history`). A session also belongs to one tenure: once the other node has served, no
+//! further request in that session may succeed.
 
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::{BLOCK, Dice};
@@ -14,20 +15,20 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The first of the blocks, behind those of the writer, and how many.
+/// The first block that the witnesses use, past the writer's blocks. `BLOCKS` is their number.
 const FIRST_BLOCK: u64 = 600;
 const BLOCKS: usize = 4;
 const REST: Duration = Duration::from_millis(3);
 
-/// What both have seen.
+/// The observations of both witnesses.
 #[derive(Default)]
 struct Book {
-    /// Grows whenever something is sent or heard: a time without ties, which also names requests.
+    /// A logical clock that ticks on every request and reply. Its values are also the request ids.
     order: u64,
     history: History,
-    /// By node: when the last request was sent that it has answered.
+    /// For each node, the id and send time of the last request that it served.
     answered: [Option<(u64, Instant)>; 2],
-    /// An answer in a session whose tenure was over.
+    /// A description of the first reply in a session whose tenure had ended.
     late: Option<String>,
 }
 
@@ -37,21 +38,21 @@ struct Shared {
     shall_stop: AtomicBool,
 }
 
-/// The clients at work.
+/// The running witness clients.
 pub(crate) struct Witnesses {
     threads: Vec<JoinHandle<()>>,
     shared: Arc<Shared>,
 }
 
 impl Witnesses {
-    /// Begins, with a socket for each node.
+    /// Starts one witness on each node's NBD socket.
     pub(crate) fn start(sockets: [PathBuf; 2]) -> Self {
         let shared = Arc::<Shared>::default();
         let begin = |(node, socket): (usize, PathBuf)| {
             let (shared, mut dice) = (Arc::clone(&shared), Dice::new(1 + node as u64));
             std::thread::spawn(move || {
                 while !shared.shall_stop.load(Ordering::Relaxed) {
-                    // Nothing is served here, or no more.
+                    // An error means that this node is not serving.
                     let _ = shared.watch(node, &socket, &mut dice);
                     pause(2 * REST);
                 }
@@ -60,12 +61,12 @@ impl Witnesses {
         Self { threads: sockets.into_iter().enumerate().map(begin).collect(), shared }
     }
 
-    /// Whether a node has answered anything that was asked after a moment.
+    /// True if `node` has served a request that was sent after `moment`.
     pub(crate) fn has_answered_since(&self, node: usize, moment: Instant) -> bool {
         self.shared.book().answered[node].is_some_and(|(_, sent)| sent > moment)
     }
 
-    /// Ends them, and judges what they have seen.
+    /// Stops the witnesses, and asserts that the history is linearizable and has no reply from an ended tenure.
     pub(crate) fn stop(mut self) {
         self.shared.shall_stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| thread.join().expect("no witness panics"));
@@ -82,19 +83,19 @@ impl Drop for Witnesses {
 }
 
 impl Shared {
-    /// Whoever opens it has a moment of its own.
+    /// Locks the observations and advances the logical clock.
     fn book(&self) -> MutexGuard<'_, Book> {
         let mut book = self.book.lock().expect("no witness panics");
         book.order += 1;
         book
     }
 
-    /// One session.
+    /// Runs one NBD session until it fails or the witnesses stop.
     fn watch(&self, node: usize, socket: &Path, dice: &mut Dice) -> Result<(), String> {
         let mut nbd = Nbd::open(socket, RESOURCE)?;
         let mut first_answer = None;
         while !self.shall_stop.load(Ordering::Relaxed) {
-            // A new tenure shows first what it has found.
+            // Start each session with a read, to see which data the new tenure has.
             let (block, is_read) = (dice.below(BLOCKS as u64), first_answer.is_none() || dice.below(3) > 0);
             let mut book = self.book();
             let (id, sent, elsewhere) = (book.order, Instant::now(), book.answered[1 - node]);

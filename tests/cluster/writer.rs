@@ -1,7 +1,7 @@
-//! A client that goes where the volume is served, again and again, and keeps one ledger of it all.
+//! A client that keeps writing, reconnects to whichever node serves, and records all writes in one ledger.
 //!
-//! What was sent before a connection was lost stays in doubt until the block is written anew. So the ledger says of each block what
-//! the disks may hold, however often the volume has moved.
+//! A write in flight when a connection is lost stays uncertain until the block is rewritten. The ledger therefore knows
+//! each block's legal contents across any number of moves.
 
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::{BLOCK, Dice, Ledger};
@@ -18,16 +18,16 @@ use std::time::Duration;
 const DEPTH: usize = 8;
 /// Blocks that are written.
 const BLOCKS: u64 = 500;
-/// One in so many writes has to be durable by itself.
+/// Every Nth write has the FUA flag.
 const WRITES_PER_FUA: u64 = 50;
-/// After so many writes the client rests for a moment: it shall be there all the time, and not take the machine.
+/// The client pauses after this many writes, to keep a steady load without saturating the machine.
 const WRITES_PER_REST: u64 = 32;
 const REST: Duration = Duration::from_millis(10);
 
-/// A way to the volume: an open export, or why there is none.
+/// A connector: opens the export, or returns why it cannot.
 pub(crate) type Door = Box<dyn FnMut() -> Result<Nbd, String> + Send>;
 
-/// The client at work in a thread.
+/// A handle to the writing client's thread.
 pub(crate) struct Writer {
     thread: Option<JoinHandle<Ledger>>,
     shall_stop: Arc<AtomicBool>,
@@ -36,7 +36,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Begins to write; doors are tried one after the other.
+    /// Starts writing. The connectors in `doors` are tried in turn.
     pub(crate) fn start(mut doors: Vec<Door>, seed: u64) -> Self {
         let (shall_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let sessions = Arc::new(AtomicU64::new(0));
@@ -51,7 +51,7 @@ impl Writer {
                     };
                     opened.fetch_add(1, Ordering::Relaxed);
                     let mut session = Session { nbd, ledger: &mut ledger, flying: BTreeMap::new(), count: &count };
-                    // Whatever ends it: the next one goes on.
+                    // After any error, continue with the next connector.
                     let _ = session.run(&mut dice, &is_over);
                 }
             }
@@ -79,7 +79,7 @@ impl Writer {
         });
     }
 
-    /// Ends it; what the disks must hold.
+    /// Stops the writer and returns its ledger of what the disks must contain.
     pub(crate) fn stop(mut self) -> Ledger {
         self.shall_stop.store(true, Ordering::Relaxed);
         self.thread.take().expect("it is stopped once").join().expect("the writer does not panic")
@@ -87,7 +87,8 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// A story that has failed does not wait for its client, which ends when the daemons do.
+    /// Signals the thread without joining it, so that a failed test does not hang. The thread exits when the daemons
+    /// do.
     fn drop(&mut self) {
         self.shall_stop.store(true, Ordering::Relaxed);
     }
@@ -96,7 +97,7 @@ impl Drop for Writer {
 struct Session<'a> {
     nbd: Nbd,
     ledger: &'a mut Ledger,
-    /// Block and number by cookie.
+    /// The block and write number of each write in flight, by NBD cookie.
     flying: BTreeMap<u64, (u64, u64)>,
     count: &'a AtomicU64,
 }
@@ -143,7 +144,7 @@ impl Session<'_> {
     }
 }
 
-/// The door of a node's own socket.
+/// Returns a connector for a node's unix socket.
 pub(crate) fn local(socket: std::path::PathBuf) -> Door {
     Box::new(move || Nbd::open(&socket, RESOURCE))
 }

@@ -1,12 +1,12 @@
-//! Configuration files against the real `drbdadm` (package drbd-utils).
+//! Compares configuration parsing with the real `drbdadm` (package drbd-utils).
 //!
-//! `accepted/8` and `accepted/9` hold files that the tool of that generation reads; its dump and ours must say the
-//! same. Compared are the words of both dumps, after taking out what says nothing: comments, white space, the order of
-//! disk options (9 prints those of the peer last), and what `IGNORED_OPTIONS` names because the tool forgets it. The
-//! tool adds node ids to two hosts without any, so node ids are compared with those we resolve.
+//! `accepted/8` and `accepted/9` hold files that drbdadm of that version accepts. Both dumps must have the same tokens,
+//! ignoring comments, white space, the order of disk options (9 prints the peer's last), and `IGNORED_OPTIONS`, which
+//! drbdadm drops. drbdadm adds node ids when two hosts have none, so its ids are compared with the ones that shimai
+//! resolves.
 //!
-//! `refused/8` and `refused/9` hold files that the tool refuses; we refuse them too, in the words of `refused.txt`,
-//! which is regenerated when UPDATE_GOLDEN is set.
+//! `refused/8` and `refused/9` hold files that drbdadm rejects. shimai must reject them with the messages in
+//! `refused.txt`, which is regenerated when UPDATE_GOLDEN is set.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn drbdadm(path: &Path, version: &str) -> Output {
         .unwrap_or_else(|error| panic!("drbdadm (package drbd-utils): {error}"))
 }
 
-/// The node ids in a dump of the tool, by host.
+/// Returns the node ids in a drbdadm dump, by resource and host.
 fn ids(dump: &str) -> BTreeMap<(String, String), String> {
     let mut ids = BTreeMap::new();
     let (mut resource, mut host) = (String::new(), String::new());

@@ -16,7 +16,7 @@ use shimai::model::units::ExtentIndex;
 
 use crate::metadata_text::{BLOCK, bitmap_pages, print, without_comments};
 
-/// A device in a file, and the tool.
+/// A file-backed device on which `drbdmeta` can be run.
 struct Device {
     directory: tempfile::TempDir,
     layout: Layout,
@@ -24,7 +24,7 @@ struct Device {
 }
 
 impl Device {
-    /// As the product would create it: log and superblock written, bitmap zero.
+    /// Creates the device as shimai would: activity log and superblock written, bitmap zeroed.
     fn create(superblock: &Superblock, layout: Layout, bytes: u64) -> Self {
         let device = Self { directory: tempfile::tempdir().expect("a directory"), layout, bytes };
         let file = fs::File::create(device.path()).expect("a file");
@@ -54,7 +54,7 @@ impl Device {
         bytes
     }
 
-    /// Standard output of the tool, which must succeed.
+    /// Runs `drbdmeta`, asserts success, and returns its standard output.
     fn drbdmeta(&self, options: &[&str], command: &[&str]) -> String {
         let output = Command::new("drbdmeta")
             .env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin")
@@ -77,7 +77,7 @@ fn layout(format: Format, placement: Placement, bytes: u64, max_peers: u32, stri
     Layout::compute(format, placement, bytes, max_peers, striping).expect("a possible layout")
 }
 
-/// Deterministic words with runs of all lengths.
+/// Returns deterministic bitmap words for each slot, with runs of varying length.
 fn some_words(layout: &Layout, sectors: u64) -> Vec<Vec<u64>> {
     let length = layout.slot_words(layout.bitmap_words_bytes_for(sectors));
     let mut state = 1u64;
@@ -152,7 +152,7 @@ fn the_tool_reads_every_field_and_word_that_we_write() {
         let mut expected = without_comments(&print(&superblock, &layout, &words));
         let dumped = without_comments(&device.drbdmeta(&[], &["dump-md"]));
         if format == Format::V08 && dumped.contains("flags 0x00000000;") {
-            // Tools before 9.33 always print zero.
+            // drbdmeta before 9.33 always prints zero here.
             expected = expected.replace(&format!("flags 0x{:08X};", superblock.flags.0), "flags 0x00000000;");
         }
         assert_eq!(dumped, expected, "{format} {peers}");
@@ -175,14 +175,15 @@ fn the_tool_restores_our_text_to_our_bytes() {
         fs::write(&text, print(&superblock, &layout, &words)).expect("room");
         device.drbdmeta(&[], &["restore-md", text.to_str().expect("a plain name")]);
         assert!(device.read(layout.superblock, BLOCK) == superblock.encode(), "{format} {peers}");
-        // Half words at the end of the area have no place in the text.
+        // The dump format cannot represent the half words at the end of the area.
         let area = layout.bitmap_words_bytes_for(superblock.effective_size_sectors) as usize;
         let length = area - peers as usize * 4;
         assert!(device.read(layout.bitmap, length) == bitmap_pages(&words, area)[..length], "{format} {peers}");
     }
 }
 
-/// Crash images of ours: the tool and we mark the same bits, also where an extent meets the end of the bitmap's area.
+/// drbdmeta and shimai must set the same bits for shimai's crash images, also where an extent crosses the end of the
+/// bitmap area.
 #[test]
 fn the_tool_applies_our_records_as_we_do() {
     for (format, peers, bytes) in [

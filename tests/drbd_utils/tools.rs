@@ -1,14 +1,15 @@
-//! The program under the name of `drbdadm` against the real one (package drbd-utils): what scripts ask it without a kernel.
+//! Compares shimai, invoked as `drbdadm`, with the real one (package drbd-utils) on the script queries that need no
+//! kernel module.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-/// Questions about the configuration.
+/// The drbdadm subcommands that query the configuration.
 const QUERIES: [&str; 7] = ["sh-resource", "sh-dev", "sh-minor", "sh-ll-dev", "sh-md-dev", "sh-md-idx", "sh-ip"];
 
-/// A folder with the program under both names.
+/// A directory with `drbdadm` and `drbdsetup` symlinks to shimai.
 struct Links(tempfile::TempDir);
 
 impl Links {
@@ -45,7 +46,7 @@ fn told(output: Output) -> (Option<i32>, String, String) {
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-/// The configurations that both read.
+/// Returns the configuration files that both tools accept.
 fn files() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/config/accepted/9");
     let entries = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
@@ -55,7 +56,7 @@ fn files() -> Vec<PathBuf> {
     paths
 }
 
-/// The names behind `on` in a file.
+/// Returns the host names that follow `on` in a file.
 fn hosts(path: &Path) -> BTreeSet<String> {
     let text = std::fs::read_to_string(path).expect("the file is ours");
     let words: Vec<&str> = text.split_whitespace().collect();
@@ -85,7 +86,8 @@ fn questions_about_a_configuration_are_answered_as_by_drbdadm() {
     assert!(compared > 200, "{compared} answers");
 }
 
-/// Copies of the configurations that say nothing of this machine's addresses: the tool looks for them before it prints.
+/// Copies the configuration files and adds `disable-ip-verification`. Otherwise drbdadm checks the local addresses
+/// before it prints.
 fn copies(folder: &Path) -> Vec<PathBuf> {
     const UNVERIFIED: &str = "global { disable-ip-verification; ";
     let includes = folder.join("drbd.d");
@@ -109,7 +111,7 @@ fn copies(folder: &Path) -> Vec<PathBuf> {
     files().into_iter().map(copy).collect()
 }
 
-/// The tool leaves the element of a template open.
+/// Closes the `<template>` elements, which drbdadm leaves open.
 fn closed(xml: &str) -> String {
     let close = |line: &str| match line.trim_start().starts_with("<template ") {
         true => line.replace("\">", "\"/>") + "\n",
@@ -125,7 +127,7 @@ fn the_xml_of_a_configuration_is_that_of_drbdadm() {
     for path in copies(links.0.path()) {
         let file = path.to_string_lossy();
         let named = hosts(&path);
-        // Floating hosts are nobody here.
+        // Floating hosts have no name, so use one that matches no host.
         let names = if named.is_empty() { BTreeSet::from(["stranger".to_owned()]) } else { named };
         for host in names {
             let resources = theirs(&host, &["-c", &file, "sh-resources"]).1;
@@ -147,7 +149,7 @@ fn the_xml_of_a_configuration_is_that_of_drbdadm() {
     assert!(compared > 100, "{compared} answers");
 }
 
-/// Volumes with and without names of their own, all kinds of metadata, and a resource of other nodes.
+/// A configuration with named and unnamed devices, every kind of metadata placement, and a resource for other nodes.
 const RESOURCES: &str = "global { usage-count no; }
 resource data {
     net { protocol C; }
@@ -188,7 +190,7 @@ fn each_question_is_about_what_was_named() {
     let mut questions: Vec<Vec<&str>> = Vec::new();
     for query in QUERIES.iter().chain(&["sh-nop", "sh-resources", "sh-udev", "sh-mod-parms", "sh-lr-of"]) {
         questions.push(vec![query]);
-        // The tool answers for each target there.
+        // For these queries drbdadm repeats its output for each target.
         let is_about_all = ["sh-resources", "sh-mod-parms"].contains(query);
         if !is_about_all {
             questions.push(vec![query, "one", "data/2"]);
@@ -208,7 +210,7 @@ fn each_question_is_about_what_was_named() {
     for question in questions {
         let words = [&["-c", &file], &question[..]].concat();
         let (ours, theirs) = (links.ours("drbdadm", "alpha", &words), theirs("alpha", &words));
-        // How to use a command is said by each in its own words.
+        // The usage texts differ.
         let is_usage = theirs.1.contains("USAGE");
         if ours.0 != theirs.0 || ours.1 != theirs.1 && !is_usage {
             differences.push(format!("{question:?}\n--- theirs\n{theirs:?}\n--- ours\n{ours:?}"));

@@ -1,4 +1,4 @@
-//! Commands that look at things or are rarely needed: what each of them does, not only that it ends well.
+//! Tests of inspection commands and rarely used commands. They check each command's effect, not only its exit code.
 
 use crate::harness::cluster::{moved_kib, peer};
 use crate::harness::configuration::{PORT, RESOURCE};
@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Format, LONG, Options, SHORT};
 use std::fs;
 use std::process::Command;
 
-/// Writes so much at the beginning of the volume.
+/// Writes and flushes `mib` MiB at the start of the volume.
 fn write_mib(cluster: &Cluster, mib: u64) {
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     for at in 0..mib {
@@ -48,12 +48,12 @@ fn wiped_metadata_is_gone_and_restored_metadata_is_as_before() {
     }
 }
 
-/// A dump without what drbdmeta says about the dump itself, such as when it was made.
+/// Removes drbdmeta's comment lines, such as the timestamp, from a dump.
 fn without_remarks(dump: &str) -> String {
     dump.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("\n")
 }
 
-/// Bravo's disk is spoiled behind the daemon's back; only a resync of everything can heal that.
+/// Bravo's disk is corrupted without the daemon's knowledge, so only a full resync repairs it.
 #[test]
 fn an_invalidated_peer_gets_everything() {
     let cluster = Cluster::with_primary(Options::default());
@@ -83,7 +83,7 @@ fn an_invalidated_node_gets_everything() {
     cluster.assert_in_sync_and_identical();
 }
 
-/// What is dumped is a configuration, and means the same.
+/// The dump must be a valid, equivalent configuration.
 #[test]
 fn a_dumped_configuration_brings_the_pair_up() {
     let mut cluster = Cluster::new(Options::default());
@@ -100,7 +100,7 @@ fn a_dumped_configuration_brings_the_pair_up() {
     cluster.a.ok(&["wait-connect", RESOURCE]);
     cluster.a.ok(&["primary", "--force", RESOURCE]);
     cluster.assert_in_sync_and_identical();
-    // Written in the configuration, so kept by the dump.
+    // The protocol is explicit in the configuration, so the dump keeps it.
     assert_eq!(peer(&cluster.a.status()).protocol, Some('C'));
 }
 
@@ -124,7 +124,7 @@ fn show_gi_explains_the_generations_that_get_gi_prints() {
     let current = generations.split(':').next().expect("it begins with the current one");
     assert_eq!(current.len(), 16, "{generations}");
     assert!(show(&cluster.a).contains(current), "{current} is not in\n{}", show(&cluster.a));
-    // Of the dead as of the living.
+    // The commands also work on a resource that is down.
     cluster.b.ok(&["down", RESOURCE]);
     let of_bravo = cluster.b.ok(&["get-gi", RESOURCE]);
     let current = of_bravo.split(':').next().expect("it begins with the current one");
@@ -174,7 +174,7 @@ fn bench_loads_the_volume_and_counts_what_it_did() {
         |kind: &str| report["kinds"][kind]["requests"].as_u64().unwrap_or_else(|| panic!("no {kind} in {text}"));
     let (reads, writes, flushes) = (count("read"), count("write"), count("flush"));
     assert!(reads > writes && writes > 0, "70 of 100 read: {text}");
-    // One connection may have one flush less or one more under way.
+    // Each connection may be off by one flush in flight.
     assert!(flushes + 2 >= writes / 50 && flushes <= writes / 50 + 2, "{text}");
     let written = cluster.a.status().volumes[0].written_kib - before;
     assert!((writes * 4..=(writes + 16) * 16).contains(&written), "{written} KiB by {writes} writes");
@@ -223,7 +223,7 @@ fn a_configuration_on_standard_input_serves_the_whole_command() {
         let output = command.output().expect("shimai can be run");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    // The number is looked up in the configuration, and so is the disk.
+    // The configuration is needed twice: to look up the minor, and then the disk.
     assert_eq!(shimai(&["create-md", "minor-0"]), (Some(0), String::new()));
     assert_eq!(shimai(&["dump-md", "minor-0"]), (Some(0), String::new()));
     for words in [&["restore-md", RESOURCE][..], &["restore-md", "minor-0", "-"]] {

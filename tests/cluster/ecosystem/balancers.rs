@@ -1,4 +1,4 @@
-//! HAProxy and keepalived, as services of their machines.
+//! Tests with HAProxy and keepalived as systemd services.
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, NAMES, Room};
@@ -8,7 +8,7 @@ use std::fs;
 
 const GUIDE: &str = include_str!("../../golden/data/guides/haproxy.cfg");
 
-/// Serves `/var/www`.
+/// A systemd unit for a web server that serves `/var/www`.
 pub(super) const HTTPD: &str =
     "[Service]\nExecStart=/bin/busybox httpd -f -h /var/www\n[Install]\nWantedBy=multi-user.target\n";
 
@@ -37,7 +37,7 @@ fn traffic_and_addresses_follow_the_primary() {
     room.sh(CHARLIE, "haproxy -c -f /etc/haproxy/haproxy.cfg && systemctl start haproxy");
     let client = Verifier::start(&room, "10.77.0.3");
     let all_reach = |room: &Room, side: usize| {
-        // Twice the balancer, which takes turns.
+        // Query the round-robin balancer twice.
         let urls = "http://localhost https://localhost 10.77.0.101 10.77.0.102";
         room.wait(CHARLIE, &format!("[ $(curl -sk -m 1 {urls} | grep -cx {}) = 4 ]", NAMES[side]));
         client.goes_on();
@@ -52,7 +52,7 @@ fn traffic_and_addresses_follow_the_primary() {
         all_reach(&room, 1 - primary);
         room.switch_on(primary);
     }
-    // Here the old node lives on, so only what it says makes the others follow.
+    // In a planned move the old node stays up, so only its health check redirects the traffic.
     let next = 1 - room.serving();
     room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
     all_reach(&room, next);

@@ -1,4 +1,4 @@
-//! Clients on other machines notice a move and a failover as a pause.
+//! Checks that remote clients see only a pause during a move or a failover.
 
 use super::image::Image;
 use super::machine::{Machine, Place};
@@ -13,11 +13,11 @@ use std::path::PathBuf;
 
 pub(super) const PACEMAKER: &str = include_str!("../../../docs/guide/pacemaker.md");
 
-/// Each round reads what the one before has written, through one qemu-io. It ends with its parent.
+/// A script that loops in one qemu-io, verifying the previous round's write before the next. It exits with its parent.
 const ROUNDS: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"
     while echo "read -P $n 0 64k" && n=$((n % 250 + 1)) && echo "write -P $n 0 64k" && echo "sleep 20"; do :; done)"#;
 
-/// QEMU's client with the page's settings, at the switch.
+/// A qemu-io client that writes and verifies, with the documented settings, in the switch's namespace.
 pub(super) struct Verifier {
     _process: Server,
     log: PathBuf,
@@ -32,7 +32,7 @@ impl Verifier {
         let lines = commands(section(CLIENTS, "QEMU"));
         run(inside(namespace, "sh").args(["-c", &lines[0]]));
         let image = lines[1].split(' ').find(|word| word.starts_with("driver=")).unwrap().replace("10.77.0.100", host);
-        // The programs from which `an_upgrade_…` begins may not know it.
+        // The earlier package in the upgrade test may not support client names.
         let name = if std::env::var_os("SHIMAI_EARLIER_PACKAGE").is_some() { "" } else { "/client=verifier" };
         let image = image.replace("/client=$(hostname)-$$", name);
         let verifier =
@@ -41,7 +41,7 @@ impl Verifier {
         verifier
     }
 
-    /// Waits for some more rounds. None so far has met an error, or other data.
+    /// Waits for three more writes, and asserts that no I/O error or data mismatch has occurred.
     pub(super) fn goes_on(&self) {
         grows("qemu-io writes", || {
             let log = fs::read_to_string(&self.log).unwrap();
@@ -56,7 +56,7 @@ pub(super) fn grows(what: &str, mut count: impl FnMut() -> usize) {
     soon(what, || if count() >= goal { Ok(()) } else { Err("it does not".into()) });
 }
 
-/// The client has the node's own address, as a balancer has, so it would hear an error.
+/// The client connects to the node's own address, like a load balancer, so it would receive any error reply.
 #[test]
 fn a_node_that_loses_its_lease_hangs_up_and_answers_no_error() {
     let lab = crate::lab::Lab::new();
@@ -69,17 +69,18 @@ fn a_node_that_loses_its_lease_hangs_up_and_answers_no_error() {
     client.goes_on();
 }
 
-/// Each client has a part of the volume: `map` the first 16 MiB, then comes PostgreSQL, libnbd at 176, and from 177 on `nbd-client`.
+/// The volume size. Each client has its own part: `map` the first 16 MiB, then PostgreSQL, libnbd at 176, and
+/// `nbd-client` from 177.
 const VOLUME_MIB: u64 = 192;
 
-/// One connection commits row after row, and ends at the first error.
+/// A script that starts PostgreSQL and commits rows on one connection until the first error.
 const DATABASE: &str = r#"set -e; export PATH=$PATH:/usr/lib/postgresql/15/bin PGUSER=postgres
     mkfs.ext4 -qF -E nodiscard,offset=16777216 /run/data 160M; mount -o loop,offset=16M /run/data /mnt; chown postgres /mnt
     runuser -u postgres -- sh -ec 'initdb --no-sync -k -D /mnt/main; pg_ctl -D /mnt/main -l /tmp/log -t 200 start'
     psql -c 'CREATE TABLE book (number serial)'
     yes 'INSERT INTO book DEFAULT VALUES; SELECT pg_sleep(0.1);' 2>&- | psql -v ON_ERROR_STOP=1 >/committed 2>&1 &"#;
 
-/// Goes on from the page's program.
+/// A write-and-verify loop that is appended to the documented Python program.
 const BLOCKS: &str = r#"
 for number in range(10**9):
     assert volume.ask(lambda it: it.pread(4096, 176 << 20)) == number.to_bytes(8, "big") * 512
@@ -135,13 +136,13 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
     room.wait(next, "shimai check health");
     all_go_on(&room);
-    // The failover is seen through by a `map` that has not made the device.
+    // A restarted `map`, which did not create the device, must handle the failover.
     kernel.sh(KILL_MAP);
     follow("Kernel block device");
     room.pull_plug(room.serving());
     all_go_on(&room);
 
-    // Neither cache answers for the volume.
+    // Drop the database's and the kernel's caches, so that reads come from the volume.
     let committed = rows(&room);
     let anew = "runuser -u postgres -- /usr/lib/postgresql/15/bin/pg_ctl -D /mnt/main -l /tmp/log -t 200";
     room.sh(CHARLIE, &format!("{anew} stop"));
@@ -165,7 +166,8 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     kernel.sh(&WATCHDOG.replace("GATE", gate));
 }
 
-/// `map` takes nobody's device, ends with its own, and lets requests fail when their time is up.
+/// A script that checks that `map` refuses a device in use, fails requests after their timeout, and exits when its
+/// device is disconnected.
 const MAP: &str = r#"set -ex
     for d in nbd1 nbd0; do shimai map nbd://10.77.0.100/data/0 /dev/$d 2>&1 | grep 'in use for something else'; done
     shimai map nbd://10.77.0.100/other /dev/nbd2 2>&1 | grep 'refused the export'
@@ -178,7 +180,8 @@ const MAP: &str = r#"set -ex
     ip link set eth0 up; until reads; do sleep 1; done
     nbd-client -d /dev/nbd2; wait $!"#;
 
-/// While there is a machine that may be reset: what is to hold Pacemaker back does so until a real driver is armed.
+/// A script that checks that Pacemaker's `ExecStartPre` waits until a real watchdog driver is armed. It needs the VM,
+/// which may be reset.
 const WATCHDOG: &str = r#"set -ex; modprobe softdog; GATE & gate=$!
     shimai daemon >/log 2>&1 &
     until shimai check liveness; do sleep 1; done; shimai cluster init own; sleep 2; kill -0 $gate
@@ -186,7 +189,8 @@ const WATCHDOG: &str = r#"set -ex; modprobe softdog; GATE & gate=$!
     wait $gate; grep -x 60 /sys/class/watchdog/watchdog0/timeout
     shimai shutdown; wait $!; grep -x inactive /sys/class/watchdog/watchdog0/state"#;
 
-/// While there is a machine with the driver: `attach-device` takes a free device of it, and gives it back only when it is not in use.
+/// A script that checks that `attach-device` takes a free NBD device, and that `detach-device` refuses one in use. It
+/// needs the VM's NBD driver.
 const DEVICE: &str = r#"set -ex
     echo 'resource own { device /dev/drbd7; disk /dev/vda; meta-disk internal;
         on delta { address 127.0.0.1:1; } on echo { address 127.0.0.1:2; } }' >/etc/drbd.conf
@@ -198,7 +202,7 @@ const DEVICE: &str = r#"set -ex
     kill -9 $!; wait $! || :; shimai check-device own && exit 1
     shimai detach-device own; [ ! -L /dev/drbd7 ]; [ -e /sys/block/nbd0/pid ]"#;
 
-/// At the switch, with two disks of this size.
+/// Boots a VM on the switch, with two disks of `disk_mib` MiB.
 pub(super) fn emulated(room: &Room, disk_mib: u64) -> Machine {
     let (namespace, folder) = (room.network.hub.clone(), room.folder.path());
     run(inside(&namespace, "sh").args(["-c", "ip tuntap add tap0 mode tap && ip link set tap0 master switch up"]));

@@ -1,7 +1,8 @@
-//! The image and the compose file, by Podman on two machines; the arbiter has the package.
+//! Tests the container image and compose file with Podman on two machines. The arbiter uses the Debian package.
 //!
-//! No registry is asked: the stage that builds is a stand-in that has the program. That is `SHIMAI_STATIC_PROGRAM`, which
-//! `cargo xtask full container` makes by the whole recipe; or else the one under test, whose libraries are then added to the image.
+//! No registry is contacted: the build stage is replaced by one that copies a ready binary. That is
+//! `SHIMAI_STATIC_PROGRAM`, which `cargo xtask full container` builds with the full recipe, or else the binary under
+//! test plus its libraries.
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, Room};
@@ -10,7 +11,7 @@ use crate::harness::tools::find;
 use crate::site::{commands, section};
 use std::fs;
 
-/// These machines' root is an overlay already, and they can raise no limit.
+/// Podman settings for the test machines, whose root is already an overlay and which cannot raise resource limits.
 const PODMAN: &str = r#"cd /etc/containers
     printf '[storage]\ndriver="vfs"\ngraphroot="/var/lib/containers/storage"\nrunroot="/run/containers/storage"\n' >storage.conf
     printf '[containers]\ncgroups="disabled"\ndefault_ulimits=["nofile=4096:4096","nproc=4096:4096"]\n' >containers.conf"#;
@@ -33,7 +34,7 @@ fn prepare(room: &Room, side: usize) -> LoopDevice {
         format!("FROM scratch AS build\nCOPY shimai /source/target/dist/shimai{last}COPY libraries /\n"),
     );
     put("compose.yaml", read("compose.yaml").replace("ulimits:", "#"));
-    // A container is given devices, and no files.
+    // The container needs a block device, not a file.
     let disk = LoopDevice::of(&room.disk(side));
     room.sh(side, &format!("umount /dev/vg/data && ln -sf {} /dev/vg/data", disk.0));
     disk
@@ -60,7 +61,7 @@ fn a_volume_and_its_address_fail_over_between_containers() {
     room.pull_plug(lost);
     client.goes_on();
     room.switch_on(lost);
-    // It belongs to `default.target`, up to which these machines do not boot.
+    // The unit belongs to `default.target`, which these machines do not reach.
     room.sh(lost, "systemctl start podman-restart");
     room.serving();
 }

@@ -8,7 +8,7 @@ use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
 use std::time::Duration;
 
-/// On bravo, about alpha. It waits twice as long as the watchdog needs.
+/// Runs the agent on bravo with alpha as the target. The timeout is twice what the watchdog needs.
 fn call(lab: &Lab, action: &str) -> Result<String, String> {
     let line = r#"printf 'action=%s\nport=alpha\npower_timeout=15\n' "$1" | PATH=${2%/*}:$PATH "$0" 2>&1"#;
     let done = output(
@@ -23,7 +23,7 @@ fn call(lab: &Lab, action: &str) -> Result<String, String> {
     if done.status.success() { Ok(said) } else { Err(said) }
 }
 
-/// Nothing of ours runs on alpha, as on a node of Pacemaker, and it feeds a watchdog.
+/// Returns a cluster in which alpha feeds a watchdog and runs no shimai services, like a Pacemaker node.
 fn guarded(is_whole: bool) -> (Lab, Dog) {
     let mut lab = Lab::apart();
     let path = lab.scratch().join("dog");
@@ -60,7 +60,7 @@ fn a_lease_that_has_ended_is_no_success_and_a_starved_watchdog_is() {
     );
     lab.types(1, "property set stonith-enabled=true");
     until("Pacemaker could start it", PATIENCE, || call(&lab, "monitor"));
-    // So that it is the agent who fences.
+    // Disable the cluster's own fencing, so that the agent triggers it.
     lab.types(1, "property set stonith-enabled=false");
     lab.network.unplug(0);
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! The HTTP port, for those who are expected and those who are not.
+//! Tests of the HTTP port: authentication, authorization and misbehaving clients.
 
 use super::Server;
 use super::room::soon;
@@ -21,7 +21,7 @@ pub(super) fn admit_users(node: &mut Node) {
     node.daemon_arguments.extend(["--http-users".into(), path.display().to_string()]);
 }
 
-/// A pair whose ports are open, with alpha promoted.
+/// Returns a pair with the HTTP port enabled and alpha promoted.
 pub(super) fn pair(prepare: impl FnOnce(&mut Node)) -> Cluster {
     let mut cluster = Cluster::new(Options { disk_mib: 8, net: vec!["verify-alg crc32c"], ..Options::default() });
     [&mut cluster.a, &mut cluster.b].into_iter().for_each(listen);
@@ -31,7 +31,7 @@ pub(super) fn pair(prepare: impl FnOnce(&mut Node)) -> Cluster {
     cluster
 }
 
-/// The body, and behind it the status.
+/// Runs curl and returns the response body followed by the status code.
 fn curl(node: &Node, line: &str) -> String {
     let mut command = inside(&node.namespace, "curl");
     let done = output(
@@ -85,7 +85,7 @@ fn checks_are_open_looks_need_a_password_and_actions_a_confirmed_operator() {
         ("/actions/pause-sync?target=data OTTO -HShimai-Confirm:data", "200"),
     ] {
         let answer = ask(line);
-        // What is too long is cut off, at times before the refusal is read.
+        // The server closes an oversized request, sometimes before curl reads the 431.
         assert!(answer.ends_with(end) || (end, &*answer) == ("431", "000"), "{line:.80}: {answer}");
     }
     assert!(cluster.a.status().peers[0].volumes[0].resync_suspended.user);
@@ -98,7 +98,7 @@ fn checks_are_open_looks_need_a_password_and_actions_a_confirmed_operator() {
     soon("vera is forgotten", || ask("/ VERA").ends_with("401").then_some(()).ok_or("she is not".into()));
 }
 
-/// Opens many connections and begins a request on each; ends when the last one is closed.
+/// A script that opens 500 connections with incomplete requests, and exits when the last one is closed.
 const DAWDLER: &str = r#"trap '' PIPE; for _ in {1..500}; do exec {last}<>/dev/tcp/10.77.0.1/9942; printf 'GET /hea' >&$last; done
     echo held; cat <&$last; echo closed"#;
 
@@ -122,7 +122,7 @@ fn slow_clients_keep_nobody_out_and_events_go_on() {
     line("dawdler", "held");
     assert_eq!(curl(a, "localhost:9942/health"), "ok\n200");
     assert!(fs::read_dir(format!("/proc/{}/fd", a.process())).unwrap().count() < 200);
-    // Who has hung up gives its place back.
+    // A client that disconnects frees its slot.
     (0..10).for_each(|_| drop(curl(a, "-m 0.2 localhost:9942/events")));
     line("dawdler", "closed");
     assert!(curl(a, "-I localhost:9942/events").ends_with("200"));

@@ -1,7 +1,7 @@
-//! Among the programs that users run: systemd and dpkg, Pacemaker, HAProxy, keepalived, NBD clients, Prometheus, snmpd, a browser.
+//! Integration tests with systemd, dpkg, Pacemaker, HAProxy, keepalived, NBD clients, Prometheus, snmpd and a browser.
 //!
-//! Commands and files come from the pages in `docs`. `cargo xtask test ecosystem-packages` fetches what is needed, and
-//! `SHIMAI_ECOSYSTEM_FULL=1` asks for the large numbers of failovers.
+//! Commands and files come from the pages in `docs`. `cargo xtask test ecosystem-packages` fetches the dependencies.
+//! `SHIMAI_ECOSYSTEM_FULL=1` raises the number of failovers.
 
 mod balancers;
 mod clients;
@@ -42,14 +42,14 @@ fn failovers(usual: usize, full: usize) -> usize {
     if std::env::var_os("SHIMAI_ECOSYSTEM_FULL").is_some() { full } else { usual }
 }
 
-/// A file of the repository, or one that xtask has fetched.
+/// Returns the absolute path of a file in the repository, or of one fetched by xtask.
 fn own(path: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     assert!(path.exists(), "{} is missing; `cargo xtask test ecosystem-packages` fetches it", path.display());
     path
 }
 
-/// The fenced block of a page that begins with this comment, without it, for our network.
+/// Returns the code block of `page` that starts with `comment`, without that line and adapted to the test network.
 fn file(page: &str, comment: &str) -> String {
     let (_, rest) = page
         .split_once(&format!("\n# {comment}"))
@@ -58,7 +58,7 @@ fn file(page: &str, comment: &str) -> String {
     rest.split("```").next().unwrap_or_default().replace(ADDRESSES[0], ADDRESSES[1]).replace("eth0", "wire0")
 }
 
-/// A program that ends with its test.
+/// A child process that is killed on drop.
 struct Server(Child);
 
 impl Drop for Server {
@@ -67,7 +67,7 @@ impl Drop for Server {
     }
 }
 
-/// A file as a block device, whose number stays while machines come and go.
+/// A loop device over a file. Its device number stays the same across machine restarts.
 struct LoopDevice(String);
 
 impl LoopDevice {

@@ -109,7 +109,7 @@ fn a_collector_that_comes_late_gets_the_metrics_over_otlp() {
     has(&log, "works again");
 }
 
-/// Debian has the standard modules only in non-free. These names are all that ours takes from them.
+/// Minimal stand-ins for the standard MIBs, which Debian ships only in non-free. SHIMAI-MIB imports only these names.
 const STANDARD: [(&str, &str); 2] = [
     ("SNMPv2-SMI", "enterprises OBJECT IDENTIFIER ::= { iso org(3) dod(6) internet(1) private(4) 1 }"),
     ("SNMPv2-TC", "DisplayString ::= OCTET STRING\nTruthValue ::= INTEGER { true(1), false(2) }"),

@@ -1,4 +1,4 @@
-//! Real Corosync and Pacemaker as services of machines that can cut each other's power, with the agents of our package.
+//! Tests the packaged agents under real Corosync and Pacemaker, on machines that can power each other off.
 
 use super::balancers::HTTPD;
 use super::clients::grows;
@@ -15,7 +15,7 @@ use std::time::Instant;
 const PAGE: &str = include_str!("../../../docs/guide/pacemaker.md");
 const GUIDE: &str = include_str!("../../golden/data/guides/web.txt");
 
-/// Corosync's default.
+/// Corosync's default token timeout in milliseconds.
 const TOKEN: u32 = 3000;
 const CONSTRAINT: &str = "cibadmin --query --scope constraints | grep drbd-fence-by-handler";
 
@@ -27,12 +27,12 @@ case ${action:-metadata} in
 esac
 "#;
 
-/// The application: it says a number back when that is on the disk.
+/// The test application: a CGI script that appends a number to a file, syncs it, and then echoes it.
 const BOOK: &str =
     "#!/bin/sh\necho $QUERY_STRING >>/var/www/book && sync /var/www/book && printf '\\r\\n%s\\n' $QUERY_STRING\n";
 const CLIENT: &str = "while n=$((n + 1)); do curl -sf -m 2 192.168.1.100/cgi-bin/book?$n; sleep 0.1; done";
 
-/// The tutorial's pair, with the page's handlers.
+/// Returns the tutorial's pair, with the fencing handlers from the Pacemaker guide.
 fn pair(resource: &str) -> Room {
     ["pcs", "crm", "pacemakerd", "nbdfuse"].into_iter().for_each(|program| drop(find(program)));
     let room = Room::of(2, 32);
@@ -65,7 +65,7 @@ fn at_rest(room: &Room) {
     room.wait(0, "s=$(crmadmin -t 2s -S alpha; crmadmin -t 2s -S bravo); echo $s | grep S_IDLE | grep S_NOT_DC");
 }
 
-/// Who is promoted and has this service, once the other one could take over.
+/// Waits until one node is promoted and runs `service` and the other could take over. Returns the promoted node.
 fn promoted(room: &Room, service: &str) -> usize {
     soon("the cluster is whole", || {
         let side = room.primary();
@@ -79,7 +79,7 @@ fn promoted(room: &Room, service: &str) -> usize {
     })
 }
 
-/// Seconds from the loss of a machine's power until the other one is promoted.
+/// Powers off `side` and returns the seconds until the other node is promoted.
 fn lose(room: &mut Room, side: usize, is_promoted: impl Fn(&Room, usize) -> bool) -> f32 {
     at_rest(room);
     let begun = Instant::now();
@@ -131,7 +131,7 @@ fn the_guides_web_cluster_loses_nothing() {
     room.sh(0, &format!("crm resource move WebGroup {}", NAMES[home]));
     room.wait(home, "systemctl is-active httpd && pcs resource clear WebGroup");
 
-    // Only replication is lost: the Primary goes on, and the old copy is kept from being promoted.
+    // Cut only replication: the Primary continues, and a constraint keeps the stale copy from being promoted.
     let primary = promoted(&room, "WebServer");
     room.network.lose_replication();
     room.wait(1 - primary, CONSTRAINT);
@@ -149,7 +149,7 @@ fn the_guides_web_cluster_loses_nothing() {
     }
     tell("ocf:shimai:volume", seconds);
 
-    // Everything is lost between them, and the Primary is the slower shot.
+    // Partition the nodes completely, with the Primary losing the fencing race.
     let primary = promoted(&room, "WebServer");
     room.sh(
         0,
@@ -170,7 +170,7 @@ fn the_guides_web_cluster_loses_nothing() {
     }
 }
 
-/// What Pacemaker takes by itself.
+/// Measures Pacemaker's baseline failover time with `ocf:pacemaker:Stateful`.
 fn stateful(room: &mut Room, count: usize) {
     promoted(room, "WebServer");
     room.sh(0, "pcs resource disable WebGroup WebData-clone --wait && crm_resource -r switch -d pcmk_delay_base");
@@ -198,14 +198,14 @@ fn the_pages_snippet_promotes_and_our_scheduler_reads_that_cluster() {
     let plan = room.follow(include_str!("../../../docs/dev/scheduler.md"), "# ");
     assert!(plan.contains(&format!("Web: Started on {}", NAMES[side])), "{plan}");
 
-    // A constraint that no handler has taken away.
+    // Add a stale fencing constraint, as if the unfence handler had not run.
     let rule = format!("id=left role=Promoted score=-INFINITY '#uname' ne {}", NAMES[side]);
     let monitor = "OCF_RESKEY_drbd_resource=webdata /usr/lib/ocf/resource.d/shimai/volume monitor";
     room.sh(side, &format!("pcs constraint location WebData-clone rule constraint-id=drbd-fence-by-handler-webdata-WebData-clone {rule}"));
     room.wait(side, &format!("OCF_RESKEY_unfence_if_all_uptodate=true {monitor}; ! {CONSTRAINT}"));
 }
 
-/// Comes before `shimai` on the agent's path, and once kills the agent when a promotion is through.
+/// A wrapper that precedes `shimai` on the agent's path, and kills the agent once, after a successful promotion.
 const KILLER: &str = "#!/bin/sh\n/usr/bin/shimai \"$@\" || exit\n\
     case $* in --timeout*[0-9]' primary data') rm /usr/sbin/shimai; pkill -9 -f 'shimai/volume promote' ;; esac\n";
 
@@ -220,17 +220,17 @@ fn a_killed_agent_and_maintenance_do_no_harm_and_a_split_brain_is_refused() {
     room.wait(primary, "e2fsck -n /dev/data");
     room.sh(primary, "dpkg --remove shimai 2>&1 | grep 'has block devices' && shimai check-device data");
 
-    // In maintenance a resource that is gone stays so; afterwards it comes back.
+    // A downed resource stays down in maintenance mode, and is restarted afterwards.
     room.sh(0, "pcs property set maintenance-mode=true && crm_resource --wait");
     room.sh(1 - primary, "shimai down data && crm_resource --refresh -r Data -N $(hostname) && crm_resource --wait && ! shimai check uptodate");
     room.sh(0, "pcs property set maintenance-mode=false");
 
-    // The daemon is killed under its device.
+    // Kill the daemon while its block device is attached.
     room.sh(promoted(&room, "Disk"), "systemctl kill --signal KILL shimaid");
     let primary = promoted(&room, "Address");
     room.wait(primary, "shimai check-device data && ip address | grep 10.77.0.100");
 
-    // Nothing fences here, so each half believes that the other is gone.
+    // There is no fencing here, so each node considers the other one lost.
     at_rest(&room);
     room.both("sed -i 's/^PATIENCE_SECONDS=.*/PATIENCE_SECONDS=8/' /usr/lib/shimai/fence-peer");
     room.network.part(0, 1);
@@ -247,7 +247,7 @@ fn ocf_tester_passes_each_agent_and_wrong_calls_have_their_codes() {
     let room = Room::of(2, 32);
     room.follow(TUTORIAL, "Replicate a disk");
     let agents = "/usr/lib/ocf/resource.d/shimai";
-    // A client that says nothing would keep the volume open when its address has gone.
+    // An idle client would keep the volume open after the virtual IP is removed.
     let vip = format!("OCF_RESKEY_ip=10.77.0.100 {agents}/vip");
     room.follow(MONITORING, "Health checks");
     room.wait(0, &format!("shimai check replica && shimai primary data; shimai check primary && {vip} start"));
@@ -280,7 +280,7 @@ fn ocf_tester_passes_each_agent_and_wrong_calls_have_their_codes() {
         ("ip=10.77.0.100 drbd_resource=data", "vip stop", 0),
     ] {
         let variables: String = parameters.split_whitespace().flat_map(|it| ["OCF_RESKEY_", it, " "]).collect();
-        // Without a daemon, and on a Secondary.
+        // Alpha has no daemon running, and bravo is Secondary.
         room.both(&format!("{variables}{agents}/{call}; [ $? = {code} ]"));
     }
 }

@@ -1,4 +1,4 @@
-//! The package: installed, used as the tutorial says, upgraded, removed.
+//! Tests of the Debian package: installation, the tutorial, upgrade and removal.
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, PACKAGE, Room, package};
@@ -8,7 +8,7 @@ use crate::harness::tools::{run, tool};
 use crate::site::{commands, section};
 use std::fs;
 
-/// What debootstrap has made.
+/// The minimal Debian root created by debootstrap.
 const CLEAN: &str = "target/debian";
 
 #[test]
@@ -35,7 +35,7 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
         .args(["--xpath", "/service/port[@port=7780]"])
         .arg(room.path(0, "/usr/lib/firewalld/services/shimai.xml")));
 
-    // A daemon that hangs is replaced, and so is its machine.
+    // systemd restarts a hung daemon, and the volume comes back after a power loss.
     room.put("/run/systemd/system/shimaid.service.d/quick.conf", "[Service]\nWatchdogSec=5\nWatchdogSignal=KILL\n");
     let fed = room
         .sh(1, "systemctl daemon-reload && systemctl restart shimaid && systemctl show -P WatchdogTimestamp shimaid");
@@ -52,7 +52,8 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
     qemu_io(&uri(&room, 1), &["read -P 7 0 1M"]);
 }
 
-/// From the same programs under a lower number, unless `cargo xtask full upgrade` has built earlier ones.
+/// Upgrades from the current binaries under a lower version number, unless `cargo xtask full upgrade` has built an
+/// earlier package.
 #[test]
 fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     let earlier = std::env::var("SHIMAI_EARLIER_PACKAGE").map_or_else(|_| package("0.0.1"), |path| own(&path));
@@ -66,14 +67,14 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     room.both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
     client.goes_on();
     room.both("p=$(systemctl show -P MainPID shimaid) && dpkg -i shimai.deb && readlink /proc/$p/exe | grep deleted");
-    // What the runbook has indented may be typed at any time; the first line fails if anything is not well.
+    // The runbook's indented commands are safe to run at any time. The first one fails if the cluster is unhealthy.
     let runbook = room.sh(0, "shimai runbook");
     assert!(runbook.contains("    shimai node standby alpha") && runbook.contains("/dev/vg/data"), "{runbook}");
     runbook.lines().filter(|line| line.starts_with("    ")).for_each(|line| drop(room.wait(0, line)));
     client.goes_on();
 }
 
-/// Stands for Amazon's program, and writes down what it is told.
+/// A stub for the `aws` CLI that records route changes.
 const AWS: &str = "#!/bin/sh\ncase $2 in replace-route) echo \"$4 $6 $8\" >>/routes ;; *) tail -n 1 /routes | cut -d' ' -f3 ;; esac\n";
 
 #[test]
@@ -104,7 +105,7 @@ fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
 
 #[test]
 fn lintian_has_no_complaint() {
-    // Who makes a package names a maintainer; that of the tests is not compressed.
+    // The packager sets the maintainer, and the test package is not compressed.
     let excused = "bogus-mail-host,bogus-mail-host-in-debian-changelog,root-in-contact,\
                    uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball";
     run(tool("lintian")

@@ -1,6 +1,7 @@
-//! The page in Chromium, and `shimai top` in a terminal. The story is `tests/tools/page/follow.js`, which says line by line what is to happen.
+//! Tests the web page in Chromium and `shimai top` in a terminal. `tests/tools/page/follow.js` drives the scenario by
+//! printing one step per line.
 //!
-//! `SHIMAI_SCREENSHOTS=$PWD/docs` takes the pictures of the documentation anew.
+//! `SHIMAI_SCREENSHOTS=$PWD/docs` regenerates the screenshots in the documentation.
 
 use super::http::{admit_users, listen};
 use super::room::soon;
@@ -13,7 +14,7 @@ use crate::lab::Lab;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-/// Both nodes get this text; bravo takes it at once, and tells its peer how fast a resync is to be.
+/// Writes `text` as both nodes' configuration and applies it on bravo, which sends the resync rate to its peer.
 fn configure(lab: &Lab, text: &str) {
     lab.nodes[..2].iter().for_each(|node| std::fs::write(node.config(), text).expect("the folder is ours"));
     lab.types(1, "adjust data");

@@ -114,7 +114,7 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     room.follow(&read("reference/commands.md"), "Running as drbdadm");
     assert_eq!(room.sh(0, "/usr/local/sbin/drbdadm role data"), "Primary/Secondary");
 
-    // OLD and NEW stand for names, which are known only when the checkpoints are.
+    // OLD and NEW are placeholders for checkpoint names, which are known only after creation.
     let name =
         |end: &str| format!(r#"$(shimai checkpoint list data --json | grep -Po '"name": ?"\K[^"]*' | {end} -n 1)"#);
     let old = room.sh(0, &format!("shimai checkpoint create data >&2 && echo {}", name("head")));
@@ -137,7 +137,7 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     assert!(room.follow(&read("reference/nbd.md"), "TLS").contains("with TLS"));
 }
 
-/// `$1`: the machine's cgroup.
+/// The chassis control script for the simulated BMC. `$1` is the machine's cgroup.
 const CHASSIS: &str = r#"#!/bin/sh
 case "$2 $3 $4" in
     "get power ") if grep -qs 'populated 1' "$1/cgroup.events"; then echo power:1; else echo power:0; fi ;;
@@ -145,7 +145,7 @@ case "$2 $3 $4" in
 esac
 "#;
 
-/// What the pages take for granted: a BMC for alpha and for bravo, and a disk that both reach.
+/// The hardware that the documentation assumes: a BMC each for alpha and bravo, and a shared disk.
 struct Hardware {
     _bmcs: [Beside; 2],
     disk: LoopDevice,
@@ -171,7 +171,7 @@ impl Hardware {
         it
     }
 
-    /// The simulator does not say which ciphers it has.
+    /// Reads a page and adds `cipher=3`, because the BMC simulator does not advertise its cipher suites.
     fn page(name: &str) -> String {
         read(name).replace("lanplus=1", "lanplus=1 cipher=3")
     }
@@ -198,12 +198,12 @@ fn two_members_are_told_how_to_do_without_an_arbiter() {
     room.put("/usr/local/bin/am-i-fit", "#!/bin/sh\n");
     room.sh(1, "shimai property set stonith-enabled=false quorum-disk=");
     room.pull_plug(0);
-    // It is refused while alpha was heard a moment ago.
+    // The command is refused while alpha's last heartbeat is recent.
     room.wait(1, &commands(further(section(&cluster, "Two nodes with power fencing")))[0]);
     room.wait(1, "shimai check primary");
 }
 
-/// Reaches a shell that listens on the other machine.
+/// Installs an `ssh` stub that talks to a shell listening on the other machine.
 const SSH: &str = r#"printf '#!/bin/sh\nhost=${3#root@}; echo "$4 && echo done; exit" | busybox nc ${host%%-admin} 22 | grep -q done\n' >/usr/sbin/ssh"#;
 
 #[test]
@@ -217,7 +217,7 @@ fn three_members_are_drilled_and_fence_for_pacemaker_as_the_pages_say() {
     room.follow(&read("guide/cluster.md"), "Create a cluster");
     room.serving();
 
-    // Of its rows, those of one fault.
+    // Run only the drill steps of one fault.
     let drill = read("guide/cluster.md").replace("--confirm lab", "--confirm lab --only still");
     fs::write(room.path(CHARLIE, "/hands"), block(section(&drill, "Fault injector"), "sh").unwrap()).unwrap();
     room.sh(CHARLIE, &format!("{SSH} && chmod +x hands /usr/sbin/ssh"));
@@ -241,7 +241,7 @@ fn three_members_are_drilled_and_fence_for_pacemaker_as_the_pages_say() {
     }
     room.sh(0, "shimai stonith level list | grep pdu-right && shimai stonith delete pill && shimai stonith delete dog");
 
-    // Here it is alpha who is left.
+    // Unlike in the guide, alpha is the surviving node here.
     room.pull_plug(CHARLIE);
     room.wait(0, "shimai quorum status | grep '1 of 3' && ! shimai check quorum && ! shimai check primary");
     room.follow(

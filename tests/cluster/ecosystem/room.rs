@@ -1,4 +1,5 @@
-//! Machines that boot systemd (`tests/tools/boot`), at one switch, with our package at hand. They lose power, and come back.
+//! Test machines that boot systemd (`tests/tools/boot`) on one switch, each with a copy of the Debian package. They can
+//! be powered off and on.
 
 use super::{MONITORING, PREFIX, TUTORIAL, own};
 use crate::harness::disks::make_sparse;
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 pub(super) const NAMES: [&str; 3] = ["alpha", "bravo", "charlie"];
 pub(super) const CHARLIE: usize = 2;
 
-/// Of the programs under test.
+/// The Debian package built from the binaries under test.
 pub(super) static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| package(env!("CARGO_PKG_VERSION")));
 
 pub(super) fn package(version: &str) -> PathBuf {
@@ -31,18 +32,18 @@ pub(super) fn package(version: &str) -> PathBuf {
 }
 
 pub(super) struct Room {
-    /// Whose standard input is the power switch, and the process that is systemd.
+    /// For each powered machine: the process whose standard input acts as the power switch, and the PID of its systemd.
     machines: Vec<Option<(Child, String)>>,
     pub(super) network: Network,
     system: PathBuf,
     cgroup: PathBuf,
-    /// What machines write: an overlay's changes cannot lie within the tree below it.
+    /// The machines' writable overlay layers, in memory. An upper layer cannot lie inside its lower tree.
     memory: TempDir,
     pub(super) folder: TempDir,
 }
 
 impl Room {
-    /// Machines with all that is installed here.
+    /// Boots `count` machines that use the host's root as their base system.
     pub(super) fn of(count: usize, disk_mib: u64) -> Self {
         Self::with(count, disk_mib, Path::new("/"), &PACKAGE)
     }
@@ -80,7 +81,7 @@ impl Room {
         self.set_up(side, disk_bytes, &PACKAGE);
     }
 
-    /// The tutorial's cluster, with its ports open.
+    /// Sets up the tutorial's cluster, with its ports open.
     pub(super) fn clustered(self) -> Self {
         self.follow(TUTORIAL, "Replicate a disk");
         self.follow(MONITORING, "Health checks");
@@ -97,7 +98,7 @@ impl Room {
             (command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(), String::new());
         BufReader::new(keeper.stdout.take().unwrap()).read_line(&mut process).unwrap();
         self.machines[side] = Some((keeper, process.trim().to_owned()));
-        // Until then it has our own root, in which nothing is to be typed.
+        // Until systemd runs, the process still has the host's root, where no command may run.
         until("systemd runs", SHORT, || match fs::read_to_string(format!("/proc/{}/comm", process.trim())) {
             Ok(name) if name == "systemd\n" => Ok(()),
             other => Err(format!("{other:?}")),
@@ -105,7 +106,7 @@ impl Room {
         self.wait(side, "systemctl is-active basic.target");
     }
 
-    /// Nothing leaves it any more, not even the end of a connection.
+    /// Powers a machine off. Its link goes down first, so peers do not even see connections close.
     pub(super) fn pull_plug(&mut self, side: usize) {
         if let Some((mut keeper, _)) = self.machines[side].take() {
             run(inside(&self.network.namespaces[side], "ip").args(["link", "set", "wire0", "down"]));
@@ -113,12 +114,12 @@ impl Room {
         }
     }
 
-    /// Another one may have switched it off.
+    /// True if the machine is still running. Another machine may have fenced it.
     pub(super) fn has_power(&mut self, side: usize) -> bool {
         self.machines[side].as_mut().is_some_and(|(keeper, _)| keeper.try_wait().unwrap().is_none())
     }
 
-    /// The cgroup whose end is that of the machine.
+    /// Returns the machine's cgroup. Killing it powers the machine off.
     pub(super) fn power(&self, side: usize) -> PathBuf {
         self.cgroup.join(NAMES[side])
     }
@@ -131,7 +132,7 @@ impl Room {
         &self.machines[side].as_ref().expect("it has power").1
     }
 
-    /// A machine's file, from outside.
+    /// Returns the host path of a file inside a machine.
     pub(super) fn path(&self, side: usize, path: &str) -> PathBuf {
         format!("/proc/{}/root{path}", self.process(side)).into()
     }
@@ -147,7 +148,7 @@ impl Room {
         }
     }
 
-    /// What a line for the shell prints, if it succeeds and if not.
+    /// Runs a shell command on a machine. Returns its output, or on failure its exit status and all output.
     pub(super) fn try_sh(&self, side: usize, line: &str) -> Result<String, String> {
         let mut command = tool("nsenter");
         command.args(["--all", "--target", self.process(side), "env", "-i", "HOME=/", "PATH=/usr/sbin:/usr/bin"]);
@@ -160,17 +161,18 @@ impl Room {
         self.try_sh(side, line).unwrap_or_else(|why| panic!("{}: {line}: {why}", NAMES[side]))
     }
 
-    /// On alpha, then on bravo.
+    /// Runs a shell command on alpha, then on bravo.
     pub(super) fn both(&self, line: &str) {
         (0..2).for_each(|side| drop(self.sh(side, line)));
     }
 
-    /// Until it succeeds.
+    /// Repeats a shell command until it succeeds, and returns its output.
     pub(super) fn wait(&self, side: usize, line: &str) -> String {
         soon(&format!("{}: {line}", NAMES[side]), || self.try_sh(side, line))
     }
 
-    /// Types the commands of a page's section where they belong; what they have printed.
+    /// Runs the first command block of a documentation section on the machines that it names, by default alpha. Returns
+    /// the output.
     pub(super) fn follow(&self, page: &str, title: &str) -> String {
         self.follow_on(NAMES[0], page, title)
     }
@@ -198,7 +200,7 @@ impl Room {
             };
             let (command, remote) = command.split_once(" | ssh ").unwrap_or((command, ""));
             for side in (0..NAMES.len()).filter(|side| machines.contains(NAMES[*side])) {
-                // Nobody types as fast as a daemon starts.
+                // A reader would not type the next command before the daemon is up, so wait for it.
                 let said = match command.trim_end().strip_suffix('&') {
                     Some(daemon) => self
                         .sh(side, &format!("systemd-cat {daemon} & until shimai check liveness; do sleep 0.1; done")),
@@ -214,7 +216,7 @@ impl Room {
         printed
     }
 
-    /// Who is Primary, once the other one has everything.
+    /// Waits until one node is a healthy Primary and the other is in sync. Returns the Primary.
     pub(super) fn primary(&self) -> usize {
         soon("one is Primary, and the other its replica", || {
             let side = usize::from(self.try_sh(0, "shimai check primary").is_err());
@@ -222,7 +224,7 @@ impl Room {
         })
     }
 
-    /// The same, once our cluster could do without it.
+    /// Like `primary`, but also waits until both copies are in the in-sync set and all three members vote.
     pub(super) fn serving(&self) -> usize {
         self.primary();
         self.wait(
@@ -233,7 +235,7 @@ impl Room {
     }
 }
 
-/// As `until`, for looks that start programs.
+/// Like `until`, but polls slowly, for checks that start processes.
 pub(super) fn soon<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
     until(what, 2 * SHORT, || look().inspect_err(|_| crate::pause(std::time::Duration::from_millis(250))))
 }

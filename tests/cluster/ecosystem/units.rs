@@ -1,6 +1,6 @@
-//! Units that need drivers: systemd and udev on the emulated kernel (`tests/tools/kernel/system`).
+//! Tests of systemd units that need kernel drivers, run with systemd and udev in a VM (`tests/tools/kernel/system`).
 //!
-//! They keep two processors busy for minutes, so they are among the long runs: `cargo xtask full ecosystem-packages units`.
+//! They keep two CPUs busy for minutes, so they are among the long runs: `cargo xtask full ecosystem-packages units`.
 
 use super::clients::{PACEMAKER, emulated, grows};
 use super::image::Image;
@@ -73,7 +73,7 @@ fn postgresql_on_the_kernels_device_stays_through_a_failover_and_is_back_after_a
     grows("it does after a failover, with another `map`", rows);
     client.sh("! dmesg | grep -i 'I/O error'");
 
-    // The client is back before anybody serves.
+    // The client boots before any node serves the volume.
     let committed = rows();
     room.pull_plug(1 - next);
     let client = client.after_a_power_cut();
@@ -98,7 +98,7 @@ fn pacemaker_waits_for_the_watchdog_for_longer_than_its_unit_may_take() {
     let file = "/etc/systemd/system/pacemaker.service.d/gate.conf";
     node.sh(&format!("printf '[Service]\\n%s\\n' \"{gate}\" | install -D -m 644 /dev/stdin {file}"));
     node.follow(INSTALL, "Privileges");
-    // Debian's Corosync is a cluster of one as it comes.
+    // Debian's default Corosync configuration is a one-node cluster.
     node.sh("shimai cluster init own --address 10.77.0.4 && systemctl start corosync && systemctl start --no-block pacemaker");
     node.wait("sleep 5; journalctl -u pacemaker | grep 'timed out'");
     node.sh("! pgrep pacemakerd");

@@ -1,6 +1,6 @@
-//! Every workload of three requests; both machines lose their power at each flush that either disk sees, and at the end.
+//! Runs every workload of three requests, and cuts the power of both nodes at each flush on either disk and at the end.
 //!
-//! `SHIMAI_TORTURE_STRIDE=N` takes every Nth workload.
+//! `SHIMAI_TORTURE_STRIDE=N` runs only every Nth workload.
 
 use crate::harness::configuration::RESOURCE;
 use crate::harness::nbd::Nbd;
@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 
 type Request = fn(&mut Client, &mut Nbd) -> Result<(), String>;
 
-/// The first three overlap, and end within blocks.
+/// The requests that workloads are built from. The first three overlap and are not block-aligned.
 const REQUESTS: [(&str, Request); 5] = [
     ("write", |client, nbd| client.write(nbd, &[(sectors(1, 0, 12), false)])),
     ("FUA", |client, nbd| client.write(nbd, &[(sectors(1, 6, 12), true)])),
@@ -31,7 +31,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Promotes alpha, and looks at what the last loss of power has left.
+    /// Promotes alpha, verifies the data left by the last power loss, and returns the connection.
     fn open(&mut self) -> Nbd {
         self.cluster.assert_in_sync_and_identical();
         self.cluster.a.ok(&["primary", RESOURCE]);
@@ -40,7 +40,8 @@ impl Bench {
         nbd
     }
 
-    /// False if the workload has ended before that disk saw more flushes than these.
+    /// Runs `workload` and cuts the power at the first flush after `flushes` flushes on disk `side`. Returns false if
+    /// the workload finished first.
     fn interrupt(&mut self, workload: [Request; 3], side: usize, flushes: u32) -> bool {
         let mut nbd = self.open();
         let Self { disks, cluster, client, .. } = self;
@@ -51,7 +52,7 @@ impl Bench {
                 let is_stalled = disks[side].health() == Health::Stalled;
                 (is_stalled || work.is_finished()).then_some(is_stalled).ok_or("neither")
             });
-            // Neither is to see the other one die.
+            // Freeze both first, so that neither sees the other die.
             for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
                 cluster.nodes().iter().for_each(|node| node.signal(signal));
             }

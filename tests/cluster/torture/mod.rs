@@ -1,6 +1,8 @@
-//! Real daemons on the disks of [`crate::rack`], which lose what was not flushed (`cargo xtask torture`).
+//! Torture tests: real daemons on the volatile disks of [`crate::rack`], which lose unflushed data (`cargo xtask
+//! torture`).
 //!
-//! `random`: a cluster, one fault after the other. `exhaustive`: a pair, three requests, power lost at each flush.
+//! `random` injects a sequence of faults into a cluster. `exhaustive` cuts a pair's power at each flush of three
+//! requests.
 
 mod exhaustive;
 mod random;

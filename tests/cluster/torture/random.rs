@@ -1,8 +1,8 @@
-//! Two nodes and an arbiter suffer one fault after the other. After each the cluster must serve again by itself, with all that it has
-//! promised, and with equal disks; nobody does more for it than to start daemons and attach disks.
+//! Injects one fault after another into two nodes and an arbiter. After each, the cluster must serve again with all
+//! guaranteed data and identical disks. The test only restarts daemons and reattaches disks.
 //!
-//! Each fault comes once, then at random until `SHIMAI_TORTURE_SECONDS` are over, in `SHIMAI_TORTURE_CLUSTERS` clusters at a time.
-//! With `SHIMAI_TORTURE_FAULTS` the clusters go on until they have had that many faults together.
+//! Each fault runs once, then at random for `SHIMAI_TORTURE_SECONDS`, in `SHIMAI_TORTURE_CLUSTERS` parallel clusters.
+//! `SHIMAI_TORTURE_FAULTS` sets a minimum total number of faults.
 
 use crate::faketime;
 use crate::harness::clients::fio_verify;
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 const REST: Duration = Duration::from_millis(3);
 
-/// What fio does before a fault that its connection would not survive, and after it.
+/// fio options for the pass before a fault that would break its connection. `VERIFYING` is for the pass after it.
 const WRITING: &[&str] = &["--rw=randwrite", "--do_verify=0", "--end_fsync=1"];
 const VERIFYING: &[&str] = &["--rw=read", "--verify_fatal=1"];
 
@@ -44,7 +44,7 @@ struct Rack {
     disks: [Disk; 2],
     directories: StateDirectories,
     lab: Lab,
-    /// Nothing of its is under way while somebody else has it.
+    /// The verifying client. It has no request in flight while another thread holds the lock.
     client: Arc<Mutex<Client>>,
     dice: Dice,
     sectors_undone: u64,
@@ -54,7 +54,8 @@ fn held(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
     client.lock().expect("the client has found no promise broken")
 }
 
-/// Goes where the volume is served, and reads first what it finds there. It ends with the rack.
+/// The client thread: connects to the serving node, verifies all data, then issues random requests. It exits when the
+/// `Rack` is dropped.
 fn keep_working(client: &Weak<Mutex<Client>>, sockets: &[PathBuf; 2], mut dice: Dice) {
     for socket in sockets.iter().cycle().take_while(|_| client.strong_count() > 0) {
         pause(3 * REST);
@@ -85,7 +86,7 @@ impl Rack {
         let length = faults::draw_length(&mut self.dice);
         let [victim, server] = [side, primary].map(|side| self.lab.nodes[side].name);
         println!("seed {seed}: {fault:?} for {length:?} on {victim}; {server} serves");
-        // It does not connect a second time, so it works where the Primary has to stay; elsewhere before and after.
+        // fio cannot reconnect. It runs during faults that leave the Primary in place, and otherwise before and after.
         let is_unnoticed =
             matches!(fault, AnyFault::Rack(Fault::Disk(_) | Fault::PowerLoss | Fault::Kill)) && side != primary;
         let (uri, folder) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
@@ -111,12 +112,12 @@ impl Rack {
         pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, VERIFYING));
         let mut client = held(&self.client);
         self.lab.check_copies();
-        // If the volume is about to move, the client's next session reads it.
+        // If the volume is about to move, the client's next session does this check.
         let nbd = Nbd::open(&self.lab.nodes[self.lab.serving()].nbd_socket(), RESOURCE);
         let _ = nbd.and_then(|mut nbd| client.read_all(&mut nbd));
     }
 
-    /// Over the first MiB, wherever the volume is served; again if it has moved meanwhile.
+    /// Runs fio over the first MiB on the serving node, and retries if the volume moves.
     fn fio_pass(&self, pattern: u64, task: &[&str]) {
         until("fio comes to its end", PATIENCE, || {
             let mut fio = tool("fio");
@@ -159,7 +160,7 @@ impl Rack {
     }
 
     fn lose_power(&mut self, sides: &[usize]) {
-        // In the midst of its work, and so that nobody hears its sockets close.
+        // Freeze it mid-operation and unplug it, so that peers do not see its sockets close.
         sides.iter().for_each(|side| self.lab.nodes[*side].signal(Signal::SIGSTOP));
         sides.iter().for_each(|side| self.lab.network.unplug(*side));
         for side in sides {
