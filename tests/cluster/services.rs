@@ -79,8 +79,10 @@ impl Diary {
         text.lines().map(entry).collect()
     }
 
+    /// Asserts that the service never ran on two nodes at once.
+    ///
     /// # Panics
-    /// If it was started at one place before it was stopped at the other.
+    /// If it started on one node before it had stopped on the other.
     pub(crate) fn assert_never_twice(&self) {
         let (entries, mut at) = (self.entries(), None);
         for (what, side) in &entries {

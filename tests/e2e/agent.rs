@@ -1,4 +1,4 @@
-//! The agent for cluster managers without a manager: every action, every exit code, and the promotion scores that it tells.
+//! Tests the OCF agent `ra/volume` without a cluster manager: every action, exit code and promotion score.
 
 use crate::harness::cluster::{is_connected, wait_disk};
 use crate::harness::configuration::RESOURCE;
@@ -22,12 +22,12 @@ const NOT_RUNNING: i32 = 7;
 const PROMOTED: i32 = 8;
 const FAILED_PROMOTED: i32 = 9;
 
-/// Stands for the cluster's program that takes the scores.
+/// A stub for `crm_attribute` that records the promotion score.
 const CRM_ATTRIBUTE: &str = "#!/bin/sh\necho \"$*\" >\"$SCORE\"\n";
 
-/// The agent on both nodes of a pair, as a cluster manager would call it.
+/// Calls the agent on either node of a pair, as a cluster manager would.
 struct Agent {
-    /// What is in `PATH` first.
+    /// The directory that comes first in the agent's `PATH`.
     programs: PathBuf,
 }
 
@@ -42,7 +42,7 @@ impl Agent {
         Self { programs }
     }
 
-    /// From now on these words for the shell come first whenever the agent gives that command.
+    /// Wraps `shimai` so that the shell code `words` runs before each `shimai VERB data` from the agent.
     fn before(&self, verb: &str, words: &str) {
         let (text, program) = (self.programs.join("text"), self.programs.join("shimai"));
         fs::write(
@@ -54,7 +54,7 @@ impl Agent {
         run(tool("install").args([text, program]));
     }
 
-    /// Runs an action with further parameters; it has at least five seconds.
+    /// Runs an action with extra parameters. The action gets at least five seconds.
     fn call(&self, node: &Node, action: &str, parameters: &[(&str, &str)]) -> Answer {
         let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("ra/volume");
         let mut command = inside(&node.namespace, &agent.to_string_lossy());
@@ -62,7 +62,7 @@ impl Agent {
         command.env("SHIMAI_NODE", node.name).env("SHIMAI_RUN_DIR", node.run_dir()).env("SCORE", score_file(node));
         command.env("OCF_RESKEY_drbd_resource", RESOURCE).env("OCF_RESKEY_drbdconf", node.config());
         command.env("OCF_RESKEY_CRM_meta_timeout", "90000");
-        // Both nodes have one /dev here. Machines of their own have devices in `tests/cluster/ecosystem`.
+        // Both nodes share one /dev here. `tests/cluster/ecosystem` tests devices on separate machines.
         command.env("OCF_RESKEY_devices", "false");
         for (name, value) in parameters {
             command.env(format!("OCF_RESKEY_{name}"), value);
@@ -72,7 +72,8 @@ impl Agent {
         Answer { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
     }
 
-    /// Runs an action that ends with `exit` and, if it is a failure, says why in one line with `reason` in it.
+    /// Runs an action and asserts its exit code. If `reason` is not empty, the last `ocf-exit-reason` line must contain
+    /// it.
     fn ends(&self, node: &Node, action: &str, parameters: &[(&str, &str)], (exit, reason): (i32, &str)) {
         let answer = self.call(node, action, parameters);
         let mut reasons = answer.err.lines().filter_map(|line| line.strip_prefix("ocf-exit-reason:"));
@@ -85,12 +86,12 @@ impl Agent {
         );
     }
 
-    /// Runs an action without further parameters.
+    /// Runs an action without extra parameters and asserts its exit code.
     fn does(&self, node: &Node, action: &str, exit: i32) {
         self.ends(node, action, &[], (exit, ""));
     }
 
-    /// Monitors, which ends with `exit` and tells this score; none is a score that is withdrawn.
+    /// Runs `monitor` and asserts its exit code and promotion score. `None` means that the score is deleted.
     fn scores(&self, node: &Node, parameters: &[(&str, &str)], exit: i32, score: Option<u32>) {
         self.ends(node, "monitor", parameters, (exit, ""));
         let told = fs::read_to_string(score_file(node)).expect("the agent has told a score");
@@ -110,7 +111,7 @@ fn the_scripts_are_plain_sh() {
     run(tool("sh").args(["-c", line]).current_dir(env!("CARGO_MANIFEST_DIR")));
 }
 
-/// Nothing runs: what is wrong with the call, with the cluster's parameters, with this node.
+/// With no daemon running, the exit code distinguishes a bad call, bad cluster parameters and a problem on this node.
 #[test]
 fn the_agent_tells_whose_fault_it_is() {
     let cluster = Cluster::new(Options::default());
@@ -129,7 +130,7 @@ fn the_agent_tells_whose_fault_it_is() {
     ] {
         agent.ends(a, "validate-all", parameters, expected);
     }
-    // A probe must not take a node for one where something runs.
+    // A probe must report "not running", even with bad parameters.
     for parameters in [&[][..], &[("drbd_resource", "elsewhere")], &[("drbdconf", "/no/such/file")]] {
         agent.ends(a, "monitor", parameters, (NOT_RUNNING, ""));
         agent.ends(a, "stop", parameters, (SUCCESS, ""));
@@ -139,7 +140,7 @@ fn the_agent_tells_whose_fault_it_is() {
     agent.ends(a, "monitor", &[], (INSTALLED, "install it"));
 }
 
-/// The life of a clone, each action twice, since a manager may ask again.
+/// Runs the life cycle of a clone. Actions are repeated, because a manager may retry them.
 #[test]
 fn the_agent_starts_promotes_demotes_and_stops() {
     let mut cluster = Cluster::new(Options::default());
@@ -165,7 +166,7 @@ fn the_agent_starts_promotes_demotes_and_stops() {
         agent.does(a, action, SUCCESS);
     }
     agent.scores(a, &[], PROMOTED, Some(10000));
-    // A second try would find the way free.
+    // The wrapper lets a second attempt succeed, so a retry would be detected.
     agent.before("primary", r#"[ -e "$SCORE.tried" ] && exit 0; touch "$SCORE.tried""#);
     agent.ends(b, "promote", &[("fail_promote_early_if_peer_primary", "true")], (GENERIC, "data"));
     agent.before("primary", ":");
@@ -175,7 +176,7 @@ fn the_agent_starts_promotes_demotes_and_stops() {
     }
     agent.does(a, "monitor", NOT_RUNNING);
     agent.does(b, "promote", SUCCESS);
-    // Nothing is up on a node whose configuration is broken or gone, and nothing has to be stopped there by force.
+    // With a broken or missing configuration, the resource counts as stopped and `stop` succeeds.
     a.edit_config("resource data", "resource {");
     agent.does(a, "monitor", NOT_RUNNING);
     agent.does(a, "stop", SUCCESS);
@@ -184,7 +185,7 @@ fn the_agent_starts_promotes_demotes_and_stops() {
     agent.does(a, "stop", SUCCESS);
 }
 
-/// A stop that fails has its node fenced.
+/// A failed stop would get the node fenced.
 #[test]
 fn a_daemon_that_ends_in_the_middle_of_an_action_fails_no_stop_and_promotes_nobody() {
     let mut cluster = Cluster::ready(Options::default());
@@ -207,7 +208,7 @@ fn a_daemon_that_ends_in_the_middle_of_an_action_fails_no_stop_and_promotes_nobo
     }
 }
 
-/// Each state of the data has its score, and a failure its exit code.
+/// Each disk state has its own score, and each failure its own exit code.
 #[test]
 fn the_agent_scores_data_and_tells_failures_apart() {
     let cluster = Cluster::ready(Options::default());
@@ -221,7 +222,7 @@ fn the_agent_scores_data_and_tells_failures_apart() {
     agent.scores(b, &[], SUCCESS, Some(10));
     b.ok(&["attach", RESOURCE]);
     cluster.wait_in_sync();
-    // The peer is out of sight.
+    // The peer is disconnected.
     a.ok(&["disconnect", RESOURCE]);
     b.wait("the peer has gone", SHORT, |status| {
         status.peers.iter().all(|peer| peer.connection < ConnectionState::Connected)
@@ -232,19 +233,19 @@ fn the_agent_scores_data_and_tells_failures_apart() {
     agent.scores(b, &other_scores, SUCCESS, None);
     a.ok(&["connect", RESOURCE]);
     cluster.wait_in_sync();
-    // A node that is stopped beside a Primary knows afterwards that it has missed something.
+    // A Secondary that is stopped while its peer is Primary is Outdated afterwards.
     agent.ends(b, "stop", &[("stop_outdates_secondary", "true")], (SUCCESS, ""));
     a.ok(&["disconnect", RESOURCE]);
     b.up();
     wait_disk(b, DiskState::Outdated);
-    // A Primary without any good data, and a daemon that is there and does not answer.
+    // First a Primary without usable data, then a frozen daemon.
     a.ok(&["detach", "--force", RESOURCE]);
     agent.ends(a, "monitor", &[], (FAILED_PROMOTED, "shimai why data"));
     b.signal(Signal::SIGSTOP);
     agent.ends(b, "monitor", &[("CRM_meta_timeout", "7000")], (GENERIC, "role data"));
     b.signal(Signal::SIGCONT);
     agent.does(b, "monitor", SUCCESS);
-    // One that only cannot be reached still has its resources.
+    // A daemon that is only unreachable still has its resources up.
     let socket = b.run_dir().join("control.sock");
     let elsewhere = socket.with_extension("away");
     fs::rename(&socket, &elsewhere).expect("it is there");

@@ -1,4 +1,4 @@
-//! Backups hold what the volumes held at one instant, whichever node takes them, and QEMU reads them as we do.
+//! Checks that backups are point-in-time images whichever node takes them, and that QEMU reads the same data.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ fn checkpoints(node: &Node, verb: &str) -> Vec<CheckpointStatus> {
     serde_json::from_str(&node.ok(&["checkpoint", verb, RESOURCE, "--json"])).unwrap()
 }
 
-/// Both nodes have the last checkpoint, and no other.
+/// Waits until only one checkpoint is left and the peer has it too.
 fn wait_until_shared(node: &Node) {
     until("the peer has the checkpoint", LONG, || match checkpoints(node, "list").as_slice() {
         [one] if one.is_on_peer => Ok(()),
@@ -29,7 +29,7 @@ fn wait_until_shared(node: &Node) {
     });
 }
 
-/// Takes a backup of that kind; the KiB that were read for it.
+/// Takes a backup, asserts that it is of `kind`, and returns the KiB read.
 fn backup(cluster: &Cluster, node: &Node, kind: &str) -> u64 {
     let said = node.ok(&["backup", RESOURCE, cluster.scratch().to_str().unwrap()]);
     let kib = said.split_once(&format!(": {kind}, ")).and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
@@ -74,7 +74,7 @@ fn a_chain_taken_over_two_failovers_restores_to_the_same_bytes() {
     assert_eq!(backup(&cluster, &cluster.b, "incremental"), 2 * (1024 + 64));
     expected.push(contents(&cluster.b));
 
-    // Alpha has neither made that checkpoint nor seen this write.
+    // Alpha is down, so it misses both that checkpoint and this write.
     qemu_io(&cluster.b.nbd_uri(0), &["write -P 3 50M 100k"]);
     cluster.a.start();
     cluster.a.up();
@@ -97,7 +97,7 @@ fn a_chain_taken_over_two_failovers_restores_to_the_same_bytes() {
     }
 }
 
-/// Numbered writes, each after the answer to the one before, go round 512 places of two volumes.
+/// Numbered, strictly sequential writes cycle through 512 offsets on two volumes.
 #[test]
 fn a_backup_among_writes_is_of_one_instant_on_all_volumes() {
     const PLACES: u64 = 512;

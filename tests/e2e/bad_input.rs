@@ -1,4 +1,4 @@
-//! What operators, configurations and disks get wrong: each is refused with a sentence that names it.
+//! Checks that bad commands, configurations and disks are refused with a message that names the cause.
 
 use crate::harness::cluster::{is_connected, is_stand_alone, peer, wait_disk};
 use crate::harness::configuration::RESOURCE;
@@ -9,7 +9,8 @@ use crate::harness::{Cluster, Format, LONG, Node, Options, SHORT, Style};
 use shimai::model::state::DiskState;
 use std::fs;
 
-/// Brings both up after bravo's configuration was changed, and waits until somebody gives up; all reasons.
+/// Replaces `from` with `to` in bravo's configuration, brings both nodes up, and waits until one refuses the
+/// connection. Returns both nodes' reasons.
 fn refusal(options: Options, from: &str, to: &str) -> String {
     let mut cluster = Cluster::new(options);
     cluster.create_md();
@@ -22,7 +23,7 @@ fn refusal(options: Options, from: &str, to: &str) -> String {
         let logs = cluster.nodes().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default()).concat();
         assert!(!logs.contains("sesame") && !format!("{statuses:?}").contains("sesame"), "the secret is told");
         let reasons: Vec<String> = statuses.iter().filter_map(|status| peer(status).reason.clone()).collect();
-        // Who cannot show the secret makes nobody give up the search.
+        // A failed authentication does not make either node StandAlone.
         let has_failed = reasons.iter().any(|reason| reason.contains("Authentication of peer failed"));
         if has_failed || statuses.iter().any(is_stand_alone) { Ok(reasons.join("\n")) } else { Err(reasons.join("\n")) }
     })
@@ -92,7 +93,7 @@ fn data_of_another_family_is_refused() {
     assert!(why.to_lowercase().contains("unrelated") && why.contains("create-md"), "{why}");
 }
 
-/// File, line and column of the last of some words in a node's configuration.
+/// Returns `file:line:column` of the last word of `words` in a node's configuration.
 fn place(node: &Node, words: &str) -> String {
     let text = fs::read_to_string(node.config()).expect("the harness wrote it");
     let mut lines = text.lines().enumerate();
@@ -140,7 +141,7 @@ fn a_torn_superblock_is_not_attached() {
     let disk = &cluster.b.disks[0];
     let offset = fs::metadata(disk).expect("it is a file").len() - 4096;
     let whole = read_at(disk, offset, 4096);
-    // The magic number is at 0x3c; half of it as of a torn sector.
+    // Overwrite half of the magic number at 0x3c, like a torn sector.
     write_at(disk, offset + 0x3c, &[0xff, 0xff]);
     let sentence = cluster.b.refused(&["up", RESOURCE], 10);
     assert!(sentence.contains("(119) no metadata found (magic 0xffff026b)"), "{sentence}");
@@ -155,8 +156,8 @@ fn a_corrupt_superblock_of_v09_is_not_attached() {
     cluster.b.ok(&["down", RESOURCE]);
     let disk = &cluster.b.disks[0];
     let offset = fs::metadata(disk).expect("it is a file").len() - 4096;
-    // The superblock has no checksum; what gives it away are numbers that contradict each other: here, the activity
-    // log's place.
+    // The superblock has no checksum, so corruption shows only as inconsistent fields. Here it is the activity log's
+    // offset.
     let whole = read_at(disk, offset, 4096);
     write_at(disk, offset + 0x44, &[0x12, 0x34]);
     let sentence = cluster.b.refused(&["up", RESOURCE], 10);
@@ -221,7 +222,7 @@ fn a_second_daemon_in_the_same_run_directory_ends() {
 #[test]
 fn a_second_daemon_does_not_get_the_disk() {
     let cluster = Cluster::with_primary(Options::default());
-    // Another node of another cluster, configured with the disk that is in use.
+    // A node of a second pair, configured with the disk that is in use.
     let mut thief = Cluster::new(Options::default());
     let (own, others) = (thief.a.disks[0].display().to_string(), cluster.a.disks[0].display().to_string());
     thief.a.edit_config(&own, &others);

@@ -1,4 +1,4 @@
-//! What libnbd and QEMU are told about holes and about what the peer lacks; commands of more than 4 GiB.
+//! Tests NBD block status (holes and out-of-sync blocks) with libnbd and QEMU, and commands larger than 4 GiB.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -15,7 +15,7 @@ use crate::harness::{Cluster, LONG, Options};
 
 const MIB: u64 = 1 << 20;
 
-/// Offset and length of the extents with these flags.
+/// Returns the offset and length of each extent that has exactly `flags` in `context`.
 fn map(uri: &str, context: &str, flags: u64) -> Vec<[u64; 2]> {
     let extents = nbdinfo_all(&[&format!("--map={context}"), "--json", uri]);
     places(&extents, "offset", |extent| extent["type"] == flags)
@@ -45,7 +45,7 @@ fn dirty_is_what_was_written_without_the_peer() {
     let cluster = Cluster::with_primary(Options::default());
     let uri = cluster.a.nbd_uri(0);
     cluster.a.ok(&["disconnect", RESOURCE]);
-    // More extents than one reply has.
+    // More extents than fit in one reply.
     let blocks: Vec<[u64; 2]> = (0..600).map(|number| [MIB + number * 8192, 4096]).collect();
     let lines: Vec<String> = blocks.iter().map(|[offset, _]| format!("aio_write -q {} 512", offset + 512)).collect();
     qemu_io(&uri, &lines.iter().map(String::as_str).chain(["aio_flush"]).collect::<Vec<_>>());
@@ -72,7 +72,7 @@ fn the_holes_of_a_disk_that_is_behind_are_not_told_of() {
     assert!(!map(&uri, "base:allocation", 3).is_empty());
 }
 
-/// No client of Debian 12 has 64-bit headers, so the bytes stand here.
+/// No client in Debian 12 supports extended headers, so the test sends raw bytes.
 #[test]
 fn one_command_zeroes_nine_gibibytes_on_both_disks() {
     const END: u64 = 9 << 30;
@@ -86,9 +86,9 @@ fn one_command_zeroes_nine_gibibytes_on_both_disks() {
     socket
         .write_all(&[&options[..], b"\x21\xe4\x1c\x71\0\0\0\x06a cookie", &offset, &bytes].concat())
         .expect("it reads");
-    // DISC does not cut it short.
+    // A following DISC must not abort the command.
     socket.write_all(&[&b"\x21\xe4\x1c\x71\0\0\0\x02"[..], &[0; 24]].concat()).expect("it reads");
-    // Greeting, ACK, two facts, ACK, the reply.
+    // Greeting, ACK, two info replies, ACK, and the command's reply.
     let mut said = [0; 18 + 20 + 32 + 34 + 20 + 32];
     socket.read_exact(&mut said).expect("it answers");
     assert!(said.ends_with(&[&b"\x6e\x8a\x27\x8c\0\x01\0\0a cookie"[..], &offset, &[0; 8]].concat()), "{said:x?}");

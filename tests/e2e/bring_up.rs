@@ -1,4 +1,4 @@
-//! From two blank disks to a replicated volume, as the guides do it.
+//! Tests the setup from two blank disks to a replicated volume, following the usual guides.
 
 use crate::harness::cluster::{is_connected, is_in_sync, wait_disk};
 use crate::harness::configuration::RESOURCE;
@@ -6,7 +6,7 @@ use crate::harness::nbd::Nbd;
 use crate::harness::{Cluster, Format, LONG, MetaDisk, Options, Style};
 use shimai::model::state::DiskState;
 
-/// Fills blank disks with unlike contents, brings the pair up with a first resync, and compares.
+/// Writes different data to two blank disks, runs the initial resync, and compares them.
 fn first_resync(options: Options) -> Cluster {
     let mut cluster = Cluster::new(options);
     cluster.create_md();
@@ -67,7 +67,7 @@ fn indexed_metadata_in_a_file_of_its_own_serves() {
     first_resync(Options { meta_disk: MetaDisk::Indexed, formats: Format::BOTH_V08, ..Options::default() });
 }
 
-/// A node that was made anew beside one that was not: the formats are each node's own affair.
+/// The metadata format is local to each node, so v08 and v09 can be mixed, as after one node is reinstalled.
 #[test]
 fn a_pair_with_unlike_formats_comes_up() {
     for style in [Style::Eight, Style::Nine] {

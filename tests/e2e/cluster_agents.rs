@@ -1,4 +1,4 @@
-//! Agents that know nothing of shimai: they call the tools of their own manager, and are answered.
+//! Checks that unmodified Pacemaker agents can call the `crm_*` tools under shimai.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,7 @@ use crate::harness::node::{SHIMAI, SHIMAID};
 use crate::harness::tools::{kill, output, run, spawn};
 use crate::harness::wait::{SHORT, until};
 
-/// In the manner of `ocf:pacemaker:Stateful`: a file is the service, and a score says how fit it is to be promoted.
+/// An agent modelled on `ocf:pacemaker:Stateful`: a state file represents the service, and it sets a promotion score.
 const STATEFUL: &str = r#"#!/bin/sh
 state="$HA_RSCTMP/$OCF_RESOURCE_INSTANCE.state"
 fit() { [ -z "$OCF_RESKEY_score" ] || "$HA_SBIN_DIR/crm_master" -l reboot -v "$OCF_RESKEY_score"; }
@@ -31,7 +31,7 @@ case "$1" in
 esac
 "#;
 
-/// A cluster of one node, with a folder of agents.
+/// A one-node cluster with its own agent directory.
 struct Single {
     folder: tempfile::TempDir,
     daemon: Child,
@@ -76,7 +76,7 @@ impl Single {
         self.try_shimai(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 
-    /// As what a service runs, as programs are told.
+    /// Returns the role of `service` in `cluster status --json`.
     fn role(&self, service: &str) -> String {
         let told: Value = serde_json::from_str(&self.shimai(&["cluster", "status", "--json"])).expect("it is JSON");
         let services = told["services"].as_array().expect("there is a list").iter();
@@ -115,10 +115,10 @@ fn an_agent_that_says_how_fit_it_is_is_promoted() {
     assert_eq!(ask(&["crm_attribute", "--promotion=fit", "-N", "alice", "-l", "reboot", "-G", "-q"]), "10");
     assert_eq!((ask(&["crm_node", "-n"]), ask(&["crm_node", "-q"])), ("alice".into(), "1".into()));
     assert_eq!(ask(&["crm_resource", "-W", "-r", "fit"]), "resource fit is running on: alice Promoted");
-    // Words of one agent to all nodes, for which the cluster has no option.
+    // An agent can store its own cluster-wide attribute, which is not a known cluster option.
     ask(&["crm_attribute", "--type", "crm_config", "--name", "fit_REPL", "-v", "alice"]);
     assert_eq!(ask(&["crm_attribute", "--type", "crm_config", "--name", "fit_REPL", "-G", "-q"]), "alice");
-    // Who is not fit any more is not promoted again.
+    // An instance with a negative score is not promoted again.
     single.shimai(&["resource", "update", "fit", "score=-1000000"]);
     single.shimai(&["resource", "restart", "fit-clone"]);
     single.wait_for("fit", "Unpromoted");

@@ -1,8 +1,8 @@
-//! Either daemon is killed at random moments under a verifying writer, in all three protocols.
+//! Kills either daemon at random moments under a verifying writer, in all three protocols.
 //!
-//! After each crash the resync touches no more than the real drbdmeta finds named in bitmap and activity log of the dead
-//! disk, and that is no more than this round's writer touched; the disks are identical byte by byte; and what protocol C
-//! acknowledged is there, wherever one goes on.
+//! After each crash, the resync may move only what drbdmeta finds in the dead disk's bitmap and activity log, which in
+//! turn may cover only what the writer touched. The disks must be identical, and every write acknowledged under
+//! protocol C must be present on whichever node continues.
 
 use crate::harness::cluster::{is_connected, moved_kib, out_of_sync_kib};
 use crate::harness::configuration::RESOURCE;
@@ -11,19 +11,19 @@ use crate::harness::load::{BLOCK, Dice, Ledger, Load};
 use crate::harness::{Cluster, Format, LONG, Node, Options, rounds, seed};
 use std::collections::BTreeSet;
 
-/// Blocks of an extent of the activity log.
+/// The number of blocks in one activity log extent.
 const EXTENT_BLOCKS: u64 = (4 << 20) / BLOCK;
 
-/// A disk that is large beside what the writer touches, so that a resync of all of it would show.
+/// Returns options with a disk much larger than the written area, so that a full resync would be noticed.
 fn options(protocol: char, formats: [Format; 2]) -> Options {
     Options { protocol, formats, disk_mib: 256, ..Options::default() }
 }
 
-/// 400 blocks in five extents far apart.
+/// Picks 400 random blocks in five random extents.
 fn blocks(dice: &mut Dice) -> Vec<u64> {
     let mut extents = BTreeSet::new();
     while extents.len() < 5 {
-        // 256 MiB less the metadata: the last extent is not whole.
+        // 256 MiB minus the metadata, so the last extent is partial.
         extents.insert(dice.below(62));
     }
     let mut blocks = BTreeSet::new();
@@ -34,21 +34,21 @@ fn blocks(dice: &mut Dice) -> Vec<u64> {
     blocks.into_iter().collect()
 }
 
-/// KiB of the extents that the blocks are in: what an activity log names that knows of no other writes.
+/// Returns the KiB of the extents that contain `blocks`: what the activity log covers after only these writes.
 fn extents_kib(blocks: &[u64]) -> u64 {
     let extents: BTreeSet<u64> = blocks.iter().map(|block| block / EXTENT_BLOCKS).collect();
     extents.len() as u64 * EXTENT_BLOCKS * BLOCK / 1024
 }
 
-/// KiB that a dead node's disk names; not more than the extents of `blocks`, which were written since it was
-/// attached.
+/// Returns the KiB that a dead node's bitmap and activity log mark. Asserts that this is at most the extents of
+/// `blocks`, the writes since its attach.
 fn named_kib(cluster: &Cluster, dead: &Node, blocks: &[u64]) -> u64 {
     let (named, bound) = (cluster.named_kib(dead), extents_kib(blocks));
     assert!(named <= bound, "{}'s disk names {named} KiB, the writer touched extents of {bound}", dead.name);
     named
 }
 
-/// Bounds what a returned node may have got: what was named, and what was written since that was read.
+/// Asserts that a restarted node received at most `named` KiB plus the `writes_since` blocks written afterwards.
 fn assert_moved(node: &Node, named: u64, writes_since: u64) {
     let (moved, bound) = (moved_kib(node), named + writes_since * BLOCK / 1024);
     println!("{}: {moved} KiB of {bound}", node.name);
@@ -63,7 +63,7 @@ fn check_disk(node: &Node, ledger: &Ledger) {
     ledger.check(&format!("{}'s disk", node.name), |block| read_at(&node.disks[0], block * BLOCK, BLOCK as usize));
 }
 
-/// The Primary dies, returns, is promoted again.
+/// Kills the Primary, restarts it, and promotes it again.
 fn primary_returns(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
     let mut dice = Dice::new(seed(1));
@@ -86,11 +86,11 @@ fn primary_returns(protocol: char, formats: [Format; 2]) {
     }
 }
 
-/// The Primary dies, the other is promoted and written to, the dead one returns and follows.
+/// Kills the Primary, promotes and writes to the peer, then restarts and resyncs the old Primary.
 fn failover(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
     let mut dice = Dice::new(seed(100));
-    // Of the last round: written after the node that dies now was attached.
+    // The previous round's blocks, which were also written since the victim's last attach.
     let mut earlier: Vec<u64> = Vec::new();
     for _ in 0..rounds(1) {
         cluster.wait_written_back();
@@ -102,7 +102,7 @@ fn failover(protocol: char, formats: [Format; 2]) {
         cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
         cluster.b.ok(&["primary", RESOURCE]);
         if protocol == 'C' {
-            // Before anything is written here: nothing that was acknowledged is lost.
+            // Check before any new write that no acknowledged write is lost.
             check_disk(&cluster.b, &ledger);
         }
         let load_after = load(&cluster.b, &blocks, &mut dice, Ledger::default());
@@ -119,7 +119,7 @@ fn failover(protocol: char, formats: [Format; 2]) {
         cluster.b.wait("the client has left", LONG, |status| !status.volumes[0].open);
         cluster.b.ok(&["secondary", RESOURCE]);
         cluster.a.ok(&["primary", RESOURCE]);
-        // The next round's ledger begins at nothing, so must the blocks.
+        // The next round starts with an empty ledger, so the blocks must be zero.
         zero(&cluster, &blocks);
         earlier = blocks;
     }
@@ -133,12 +133,12 @@ fn zero(cluster: &Cluster, blocks: &[u64]) {
     }
 }
 
-/// The Secondary dies under the writer, which goes on, and returns.
+/// Kills and restarts the Secondary while the writer continues.
 fn secondary_returns(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
     let mut dice = Dice::new(seed(200));
     let mut ledger = Ledger::default();
-    // Of the last round: written after the node that dies now was attached.
+    // The previous round's blocks, which were also written since the victim's last attach.
     let mut earlier: Vec<u64> = Vec::new();
     for _ in 0..rounds(1) {
         cluster.wait_written_back();
@@ -162,7 +162,7 @@ fn secondary_returns(protocol: char, formats: [Format; 2]) {
     }
 }
 
-/// Both die at once, as by a power cut of the room.
+/// Kills both daemons at once, like a site-wide power failure.
 fn both_die(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
     let mut dice = Dice::new(seed(300));

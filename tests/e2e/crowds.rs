@@ -1,4 +1,4 @@
-//! Many clients and many volumes, and what limits them.
+//! Tests with many clients and volumes, and of the limits that apply to them.
 
 use std::os::unix::net::UnixStream;
 

@@ -1,4 +1,4 @@
-//! PostgreSQL on ext4 on a replicated volume, and what is left of it after the Primary died.
+//! Runs PostgreSQL on ext4 on a replicated volume, and checks the data after the Primary is killed.
 
 use crate::harness::cluster::is_connected;
 use crate::harness::configuration::RESOURCE;
@@ -20,7 +20,7 @@ fn a_database_survives_the_death_of_the_primary() {
     run(&mut postgres.client("pgbench", &["-i", "-q", "-s", "1"]));
     let time = seconds(5, 60).to_string();
     run(&mut postgres.client("pgbench", &["-c", "4", "-j", "2", "-T", &time]));
-    // And while it is at work, the Primary's daemon is killed.
+    // Kill the Primary's daemon while pgbench is running.
     let log = folder.join("transactions");
     let mut client = postgres.client("pgbench", &["-c", "4", "-T", "600", "-n", "--progress=1"]);
     let mut pgbench = spawn(&mut client, &log);
@@ -39,7 +39,7 @@ fn a_database_survives_the_death_of_the_primary() {
     let disk = Disk::attach(&cluster.b);
     disk.check();
     let mount = disk.mount();
-    // Another process may have the dead server's number by now.
+    // Another process may have reused the dead server's PID.
     let _ = fs::remove_file(mount.join("postgres/postmaster.pid"));
     let postgres = Postgres::start(mount, &folder.join("postgres-b.log"));
     let found: u64 = postgres.query("SELECT count(*) FROM pgbench_history").parse().expect("a number");

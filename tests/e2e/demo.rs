@@ -1,4 +1,4 @@
-//! `shimai demo`, the newcomer's command: it ends well, and takes everything away, also when it is interrupted.
+//! Checks that `shimai demo` succeeds and cleans up after itself, also when interrupted.
 
 use crate::harness::LONG;
 use crate::harness::node::SHIMAI;
@@ -12,25 +12,25 @@ use std::path::Path;
 use std::process::{Child, Command};
 use tempfile::TempDir;
 
-/// The demonstration with a folder of the test's for its files.
+/// Returns a `shimai demo` command that keeps its files in `folder`.
 fn demo(folder: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(SHIMAI);
     command.arg("demo").args(words).env("TMPDIR", folder).env("NO_COLOR", "1");
     command
 }
 
-/// The folder for the demonstration's files, apart from what the test writes itself.
+/// Creates a directory for the demo's files, separate from the test's own.
 fn folder(test: &TempDir) -> std::path::PathBuf {
     let folder = test.path().join("files");
     fs::create_dir(&folder).expect("the folder is ours");
     folder
 }
 
-/// Processes whose command line names the folder.
+/// Returns the command lines of all processes that mention `folder`.
 fn processes_in(folder: &Path) -> Vec<String> {
     let name = folder.to_string_lossy().into_owned();
     let processes = fs::read_dir("/proc").expect("/proc is there").flatten();
-    // A process may end while it is looked at.
+    // A process may exit while it is being read.
     let lines = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
     let lines = lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " "));
     lines.filter(|line| line.contains(&name)).collect()
@@ -69,9 +69,9 @@ fn the_demonstration_ends_with_nothing_lost_and_nothing_left() {
     assert_nothing_left(&folder);
 }
 
-/// Starts it and waits until it has told `moment`; what it tells goes into `log`.
+/// Starts the demo with its output in `log`, and waits until it prints `moment`.
 fn begin(folder: &Path, words: &[&str], log: &Path, moment: &str) -> Child {
-    // Longer than it takes to be interrupted.
+    // Long enough that it is still running when interrupted.
     let mut demo = spawn(demo(folder, words).args(["--seconds", "60"]).process_group(0), log);
     let told = || fs::read_to_string(log).unwrap_or_default();
     until(&format!("{moment:?} is told"), LONG, || {
@@ -84,7 +84,7 @@ fn begin(folder: &Path, words: &[&str], log: &Path, moment: &str) -> Child {
     demo
 }
 
-/// Interrupts it once it has told `moment`; it ends with `exit` and nothing is left.
+/// Interrupts the demo once it prints `moment`, and asserts the exit code and that nothing is left behind.
 fn interrupted(words: &[&str], moment: &str, exit: i32, interrupt: fn(&Child)) {
     let test = TempDir::new().expect("there is room for a folder");
     let (folder, log) = (folder(&test), test.path().join("log"));

@@ -1,4 +1,4 @@
-//! The real drbdmeta reads our disks, we read its, and both mean the same.
+//! Checks that shimai and the real drbdmeta read each other's metadata identically.
 
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::{Ledger, Load};
@@ -6,8 +6,8 @@ use crate::harness::tools::{output, run, tool};
 use crate::harness::{Cluster, Format, MetaDisk, Options, Style};
 use std::fs;
 
-/// A dump without what is said about the dump itself, which is also where both say in their own words that the activity
-/// log has not been applied. Drbdmeta before 9.33 prints no flags of v08, so they are left out there.
+/// Normalizes a dump: removes comments and the "unclean" warning, which each tool words differently. Also removes v08
+/// flags, which drbdmeta before 9.33 does not print.
 fn values(dump: &str, format: Format) -> String {
     let lines = dump.lines().map(str::trim_end).filter(|line| !line.starts_with('#') && !line.is_empty());
     let lines = lines.filter(|line| !line.contains("unclean"));
@@ -20,7 +20,7 @@ fn options(format: Format, meta_disk: MetaDisk) -> Options {
     Options { formats: [format; 2], meta_disk, style, disk_mib: 128, ..Options::default() }
 }
 
-/// Both programs dump each node's disk alike.
+/// Asserts that both tools produce the same dump for each node.
 fn assert_same_dumps(cluster: &Cluster) {
     for node in cluster.nodes() {
         let place = &node.metadata[0];
@@ -30,7 +30,7 @@ fn assert_same_dumps(cluster: &Cluster) {
     }
 }
 
-/// Both programs print each node's generations alike.
+/// Asserts that both tools print the same generations for each node.
 fn assert_same_generations(cluster: &Cluster) {
     for node in cluster.nodes() {
         let ours = node.ok(&["get-gi", RESOURCE]);
@@ -54,7 +54,8 @@ fn fresh_and_after_work(format: Format, meta_disk: MetaDisk) {
     assert_same_dumps(&cluster);
 }
 
-/// A disk after a crash: drbdmeta reads it as we do, applies its log as we do, and we attach what it left.
+/// Checks that drbdmeta dumps a crashed disk and applies its activity log like shimai, and that shimai attaches the
+/// result.
 fn after_a_crash(format: Format, meta_disk: MetaDisk) {
     let mut cluster = Cluster::with_primary(options(format, meta_disk));
     let blocks: Vec<u64> = (0..400).map(|at| at * 60).collect();
@@ -79,7 +80,7 @@ fn after_a_crash(format: Format, meta_disk: MetaDisk) {
     ledger.check("after the crash", |block| crate::harness::disks::read_at(&cluster.a.disks[0], block * 4096, 4096));
 }
 
-/// A pair on disks that drbdmeta made.
+/// Brings a pair up on metadata created by drbdmeta.
 fn disks_of_drbdmeta(format: Format, meta_disk: MetaDisk) {
     let mut cluster = Cluster::new(options(format, meta_disk));
     for node in cluster.nodes() {
@@ -140,7 +141,7 @@ fn generations_read_alike() {
     }
 }
 
-/// A file system on a disk of 128 MiB, of which metadata of one peer leaves 131032 KiB.
+/// On a 128 MiB disk, the metadata for one peer leaves 131032 KiB for a file system.
 #[test]
 fn a_file_system_is_spared_by_us_as_by_drbdmeta() {
     let cluster = Cluster::new(options(Format::V09, MetaDisk::Internal));

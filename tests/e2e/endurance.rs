@@ -1,10 +1,9 @@
-//! A database and a verifying writer live through deaths and outages, one after another.
+//! Runs a database and a verifying writer through a sequence of crashes and outages.
 //!
-//! A resource with two volumes: PostgreSQL on ext4 on the first, pgbench at work all the time; fio on the second, which
-//! verifies what it wrote, or a writer with a ledger where it dies together with the Primary. In each round one thing
-//! happens at a random moment: the Primary's daemon is killed, the Secondary's daemon is killed, or packets are lost for a
-//! while. After each, the resync has moved no more than the real drbdmeta finds named on the disks, the data areas are
-//! equal, the file system is clean, and pgbench's books balance.
+//! The resource has two volumes. The first holds PostgreSQL on ext4 under pgbench. The second is written by fio with
+//! verification, or by a ledger writer when the Primary is killed. Each round injects one fault at a random moment: it
+//! kills the Primary, kills the Secondary, or drops packets. Afterwards the resync must have moved only what drbdmeta
+//! finds marked, the data must be identical, the file system clean, and pgbench's sums consistent.
 
 use crate::harness::cluster::{is_connected, moved_kib, out_of_sync_kib};
 use crate::harness::configuration::RESOURCE;
@@ -22,11 +21,11 @@ const VOLUMES: u16 = 2;
 /// The volume without a file system.
 const RAW: u16 = 1;
 const RAW_EXPORT: &str = "data/1";
-/// What fio writes in each of its jobs.
+/// The bytes written by each fio job.
 const FIO_BYTES: u64 = 32 << 20;
 const FIO_JOBS: u64 = 2;
 
-/// What happens in a round.
+/// The fault injected in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     PrimaryDies,
@@ -34,7 +33,7 @@ enum Fate {
     Outage,
 }
 
-/// The database, open and at work.
+/// The running database, with its disk and pgbench.
 struct Work {
     disk: Disk,
     postgres: Postgres,
@@ -42,12 +41,12 @@ struct Work {
 }
 
 impl Work {
-    /// Transactions that are committed, as a client sees them.
+    /// Returns the number of committed transactions.
     fn commits(&self) -> u64 {
         self.postgres.query("SELECT count(*) FROM pgbench_history").parse().expect("a number")
     }
 
-    /// Waits for more of them; how many there are then.
+    /// Waits for `more` commits and returns the new total.
     fn wait_for(&self, more: u64) -> u64 {
         let goal = self.commits() + more;
         until(&format!("{more} more transactions"), LONG, || match self.commits() {
@@ -56,7 +55,7 @@ impl Work {
         })
     }
 
-    /// The server ends as in a crash, the file system is unmounted and checked.
+    /// Kills PostgreSQL, then unmounts and checks the file system.
     fn end(mut self) {
         kill(&mut self.pgbench);
         self.postgres.kill();
@@ -64,7 +63,7 @@ impl Work {
         self.disk.check();
     }
 
-    /// The volume has died under it.
+    /// Cleans up after the volume's daemon was killed.
     fn died(mut self) {
         kill(&mut self.pgbench);
         self.postgres.kill();
@@ -76,7 +75,7 @@ struct Story {
     protocol: char,
     dice: Dice,
     is_alpha_primary: bool,
-    /// Transactions that nobody may lose.
+    /// The number of committed transactions that must survive.
     commits: u64,
 }
 
@@ -117,13 +116,13 @@ impl Story {
         self.cluster.scratch().join(format!("{name}.log"))
     }
 
-    /// The database on the Primary, as it is found there.
+    /// Checks and mounts the Primary's file system, and starts PostgreSQL and pgbench.
     fn open(&self) -> Work {
         let disk = Disk::attach(self.primary());
         disk.check();
         disk.mount();
         let mount = mount(self.primary());
-        // Another process may have the dead server's number by now.
+        // Another process may have reused the dead server's PID.
         let _ = fs::remove_file(mount.join("postgres/postmaster.pid"));
         let postgres = Postgres::start(&mount, &self.log("postgres"));
         let mut client = postgres.client("pgbench", &["-c", "4", "-T", "3600", "-n"]);
@@ -131,7 +130,7 @@ impl Story {
         Work { disk, postgres, pgbench }
     }
 
-    /// As [`Self::open`], and what was committed is there.
+    /// Like [`Self::open`], and asserts that no committed transaction is lost.
     fn reopen(&self) -> Work {
         let work = self.open();
         let found = work.commits();
@@ -236,7 +235,7 @@ fn mount(node: &Node) -> std::path::PathBuf {
     node.folder.join("mount")
 }
 
-/// Overwrites the blocks with zeroes, so that a new ledger can begin at nothing.
+/// Zeroes the blocks, so that an empty ledger describes them.
 fn zero(node: &Node, blocks: &[u64]) {
     let mut nbd = Nbd::open(&node.nbd_socket(), RAW_EXPORT).expect("a Primary serves");
     for block in blocks {
@@ -249,12 +248,12 @@ fn check_raw(node: &Node, ledger: &Ledger) {
     ledger.check(&format!("{}'s disk", node.name), |block| read_at(disk, block * BLOCK, BLOCK as usize));
 }
 
-/// What was written to the volume without a file system.
+/// Returns the KiB written to the raw volume.
 fn written_kib(status: &shimai::control::status::ResourceStatus) -> u64 {
     status.volumes[usize::from(RAW)].written_kib
 }
 
-/// Waits until so much was written to it.
+/// Waits until `goal` KiB have been written to the raw volume.
 fn wait_written(node: &Node, goal: u64) {
     node.wait("fio is at work", LONG, |status| written_kib(status) >= goal);
 }

@@ -1,4 +1,4 @@
-//! Disks that fail or are full, under a writer: it goes on with the other node's, and nothing is lost.
+//! Tests of disks that fail or fill up under load. The writer continues on the other node's disk, and no data is lost.
 
 use crate::harness::cluster::{is_connected, peer};
 use crate::harness::configuration::RESOURCE;
@@ -15,7 +15,8 @@ pub(super) const DISK_MIB: u64 = 64;
 const ALPHA: usize = 0;
 pub(super) const BRAVO: usize = 1;
 
-/// A connected pair, alpha Primary, in which `side` has the disk at `volume`, whose contents are at `contents`.
+/// Returns a connected pair with alpha as Primary, in which `side` uses the disk `volume`. The test reads that disk's
+/// data from `contents`.
 pub(super) fn pair_with(options: Options, side: usize, volume: &Path, contents: &Path) -> Cluster {
     let mut cluster = Cluster::new(options);
     let node = if side == ALPHA { &mut cluster.a } else { &mut cluster.b };
@@ -41,7 +42,7 @@ fn check_disk(cluster: &Cluster, side: usize, ledger: &Ledger) {
     ledger.check(&format!("{}'s disk", node.name), |block| read_at(&node.disks[0], block * BLOCK, BLOCK as usize));
 }
 
-/// What the client reads is what it wrote, wherever it comes from.
+/// Asserts that reads through the Primary match the ledger, whichever disk serves them.
 fn check_reads(cluster: &Cluster, ledger: &Ledger) {
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     ledger
@@ -82,7 +83,7 @@ fn a_secondary_whose_disk_fails_holds_nobody_up() {
     check_disk(&cluster, BRAVO, &ledger);
 }
 
-/// The metadata is elsewhere, and well: without it no policy could keep the disk.
+/// The metadata is on a separate, healthy disk. Otherwise no policy could keep the disk attached.
 #[test]
 fn a_failing_disk_that_is_kept_is_inconsistent_and_is_mended_by_a_resync() {
     let disk = FailingDisk::new(DISK_MIB << 20);
@@ -103,7 +104,7 @@ fn a_failing_disk_that_is_kept_is_inconsistent_and_is_mended_by_a_resync() {
     check_disk(&cluster, ALPHA, &ledger);
 }
 
-/// A sparse disk on a small file system; unmounted when dropped, which is after the cluster that uses it.
+/// A sparse disk file on a tmpfs too small for it. It is unmounted on drop, so it must outlive the cluster.
 pub(super) struct FullDisk(tempfile::TempDir);
 
 impl FullDisk {
@@ -119,7 +120,7 @@ impl FullDisk {
         self.0.path().join("disk.img")
     }
 
-    /// Makes room.
+    /// Enlarges the tmpfs so that the whole disk fits.
     pub(super) fn grow(&self) {
         run(tool("mount").args(["-o", "remount,size=128M"]).arg(self.0.path()));
     }
@@ -131,7 +132,7 @@ impl Drop for FullDisk {
     }
 }
 
-/// Writes 32 MiB, a number in each.
+/// Writes 32 MiB, each filled with its own number.
 fn fill(nbd: &mut Nbd) {
     for mib in 0..32_u64 {
         nbd.write(mib << 20, &vec![mib as u8 + 1; 1 << 20]).expect("one of the disks takes it");
@@ -139,7 +140,7 @@ fn fill(nbd: &mut Nbd) {
     nbd.flush().expect("the flush is done");
 }
 
-/// Reads them from the volume and from the node's own disk.
+/// Verifies the data of `fill`, both through NBD and in the file `disk`.
 fn check_filled(nbd: &mut Nbd, disk: &Path) {
     for mib in 0..32_u64 {
         let expected = vec![mib as u8 + 1; 4096];

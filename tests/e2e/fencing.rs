@@ -1,4 +1,4 @@
-//! Handlers run by the daemon: what they are told, what their exit codes do, and that nobody waits for them without need.
+//! Tests of DRBD handlers: their environment, the effect of their exit codes, and that they block nothing needlessly.
 
 use crate::harness::cluster::{is_connected, is_in_sync, is_stand_alone, peer};
 use crate::harness::configuration::RESOURCE;
@@ -10,8 +10,8 @@ use shimai::model::state::{DiskState, Role};
 use std::fs;
 use std::path::PathBuf;
 
-/// Writes its environment to a file named after the handler, waits while there is a file `hold`, and ends with the code in
-/// the file NAME.exit.
+/// A handler script that saves its environment in NAME.env, waits while the file `hold` exists, and exits with the code
+/// in NAME.exit.
 const SCRIPT: &str = r#"
 here=${DRBD_CONF%/*}
 env > "$here/$1.part" && mv "$here/$1.part" "$here/$1.env"
@@ -20,7 +20,7 @@ while [ -e "$here/hold" ]; do sleep 0.1; done
 exit "$(cat "$here/$1.exit" 2>/dev/null || echo 0)"
 "#;
 
-/// The folder of the node's configuration.
+/// Returns the directory of the node's configuration.
 fn folder(node: &Node) -> PathBuf {
     node.config().parent().expect("a file is in a folder").to_owned()
 }
@@ -29,14 +29,14 @@ fn set_exit(node: &Node, handler: &str, code: u8) {
     fs::write(folder(node).join(format!("{handler}.exit")), code.to_string()).expect("the folder is ours");
 }
 
-/// What a handler was told, once it has run.
+/// Waits until `handler` has run, and returns its environment.
 fn told(node: &Node, handler: &str) -> Vec<String> {
     let path = folder(node).join(format!("{handler}.env"));
     let text = until(&format!("{handler} runs"), LONG, || fs::read_to_string(&path).map_err(|_| "it has not run"));
     text.lines().map(str::to_owned).collect()
 }
 
-/// In sync, alpha Primary.
+/// Returns an in-sync pair with the test handlers and alpha as Primary.
 fn cluster(mut options: Options) -> Cluster {
     options.handlers = vec![
         "fence-peer \"sh ${DRBD_CONF%/*}/handler.sh fence-peer\"",
@@ -72,7 +72,7 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
         &format!("DRBD_CONF={}", a.config().display()),
         &format!("DRBD_LL_DISK={}", a.disks[0].display()),
         "HOME=/",
-        // Where `drbdadm` is a link to us, and finds this daemon.
+        // With these variables, a `drbdadm` that links to shimai finds this daemon.
         "PATH=/usr/local/sbin:/usr/local/bin:/sbin:/usr/sbin:/bin:/usr/bin",
         &format!("SHIMAI_CONFIG={}", a.config().display()),
         &format!("SHIMAI_RUN_DIR={}", a.run_dir().display()),
@@ -88,7 +88,7 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
 
     let mut nbd = Nbd::open(&a.nbd_socket(), RESOURCE).expect("a Primary serves");
     nbd.begin_write(4096, &[0xaa; 4096], false).expect("it can be sent");
-    // The daemon has it, and answers everything else meanwhile.
+    // The daemon holds the write, and still replies to admin requests.
     a.wait("the write waits", LONG, |status| status.volumes[0].upper_pending == 1);
     assert_eq!(read_at(&a.disks[0], 4096, 4096), [0; 4096], "it has not begun");
 

@@ -1,4 +1,4 @@
-//! Garbage on the sockets of a running pair: the daemon lives, and so do the data.
+//! Sends invalid input to the sockets of a running test pair. The daemon and the data must survive.
 
 use crate::harness::cluster::is_connected;
 use crate::harness::configuration::{PORT, RESOURCE};
@@ -15,7 +15,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// Random bytes, sometimes with a beginning that a parser likes.
+/// Returns random bytes, usually after one of the plausible prefixes in `beginnings`.
 fn garbage(dice: &mut Dice, beginnings: &[&[u8]]) -> Vec<u8> {
     let choice = dice.below(beginnings.len() as u64 + 1) as usize;
     let mut bytes = beginnings.get(choice).map_or_else(Vec::new, |beginning| beginning.to_vec());
@@ -24,13 +24,13 @@ fn garbage(dice: &mut Dice, beginnings: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Sends garbage to a unix socket, over and over, and reads what comes.
+/// Sends garbage on 100 connections to a unix socket, and reads any reply.
 fn throw_at(socket: &Path, seed: u64, beginnings: &[&[u8]]) {
     let mut dice = Dice::new(seed);
     for _ in 0..100 {
         let mut stream = UnixStream::connect(socket).expect("the daemon listens");
         stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");
-        // Either may fail: the daemon closes on those who make no sense.
+        // Both calls may fail, because the daemon closes the connection on invalid input.
         let _ = stream.write_all(&garbage(&mut dice, beginnings));
         let _ = stream.read(&mut [0; 4096]);
     }
@@ -61,8 +61,9 @@ fn garbage_on_the_admin_socket_harms_nobody() {
     assert_eq!(cluster.a.ok(&["role", RESOURCE]), "Primary/Secondary\n");
 }
 
-/// Opens one connection, and a second one if a peer that begins well is played: then the packets that say which stream is
-/// which, and a wait for the daemon's own features, 80 bytes. In the end the garbage, which the daemon may cut short.
+/// A script that connects to the replication port and sends a file. With `as-peer` it first opens both streams, sends
+/// their initial packets, and waits for the daemon's 80-byte features packet. The daemon may close before the end of
+/// the file.
 const THROW: &str = r#"
 set -e
 trap '' PIPE
@@ -76,8 +77,8 @@ fi
 cat "$1" >&3 || true
 "#;
 
-/// Throws from the other node's address and namespace, since the port is reached only there, with bash's own sockets.
-/// Whether the daemon took it.
+/// Sends `bytes` to alpha's replication port with bash sockets, from bravo's namespace, where the port is reachable.
+/// Fails if the daemon did not accept the connection.
 fn throw_at_port(cluster: &Cluster, bytes: &[u8], manner: &str) -> Result<(), String> {
     let file = cluster.scratch().join("garbage");
     std::fs::write(&file, bytes).expect("the folder is ours");
@@ -92,7 +93,7 @@ fn garbage_on_the_replication_port_harms_nobody() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 4, Ledger::default());
     let mut dice = Dice::new(5);
-    // The magic numbers of the three dialects of headers, with commands and lengths that mean something or nothing.
+    // The magic numbers of the three header formats, with valid and invalid commands and lengths.
     let beginnings: [&[u8]; 4] = [
         &[0x83, 0x74, 0x02, 0x67, 0x00, 0x0f, 0x00, 0x00],
         &[0x86, 0x20, 0xec, 0x20, 0x00, 0x00, 0xff, 0xf2, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00],
@@ -108,15 +109,15 @@ fn garbage_on_the_replication_port_harms_nobody() {
     cluster.assert_in_sync_and_identical();
 }
 
-/// A peer that begins well: the packet that opens the data stream, its features, and then nonsense.
+/// A fake peer sends valid initial and features packets, and then garbage.
 #[test]
 fn garbage_after_a_handshake_that_began_well_harms_nobody() {
     let mut cluster = Cluster::with_primary(Options::default());
-    // The port is bravo's while it is connected; a stranger is heard when it is away.
+    // The daemon accepts another connection only while bravo is disconnected.
     cluster.b.ok(&["disconnect", RESOURCE]);
     cluster.a.wait("the peer has left", LONG, |status| !is_connected(status));
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 4, Ledger::default());
-    // An authentication challenge, the protocol, the sizes and the state, each with a length and no meaning.
+    // Headers of an authentication challenge, protocol, sizes and state, each followed by garbage.
     let packets: [&[u8]; 5] = [
         &[0x83, 0x74, 0x02, 0x67, 0x00, 0x10, 0x00, 0x40],
         &[0x83, 0x74, 0x02, 0x67, 0x00, 0x0b, 0x00, 0x18],
@@ -136,7 +137,7 @@ fn garbage_after_a_handshake_that_began_well_harms_nobody() {
     cluster.assert_in_sync_and_identical();
 }
 
-/// Features of a peer with protocol 86 to 101.
+/// Returns a features packet for protocol versions 86 to 101.
 fn features() -> Vec<u8> {
     let [lowest, none, highest] = [86_u32, 0, 101].map(u32::to_be_bytes);
     [&[0x83, 0x74, 0x02, 0x67, 0xff, 0xfe, 0x00, 0x48][..], &lowest, &none, &highest, &[0; 60]].concat()
@@ -152,7 +153,7 @@ fn illegal_requests_are_refused_one_by_one() {
     cluster.assert_in_sync_and_identical();
 }
 
-/// Each may ask for 128 MiB; all together get what the resource has for them.
+/// Each client may request 128 MiB, but all share the resource's memory budget.
 #[test]
 fn clients_that_do_not_listen_share_one_budget() {
     let mut cluster = Cluster::with_primary(Options::default());
@@ -169,7 +170,7 @@ fn clients_that_do_not_listen_share_one_budget() {
         other.write(round * 4096, &[round as u8; 4096]).expect("others are served");
     }
     let resident = cluster.a.resident_bytes();
-    // The half of the budget that is for large requests, buffers kept for reuse, and the daemon itself.
+    // Allow for the half of the budget reserved for large requests, pooled buffers, and the daemon itself.
     assert!(resident < (512 + 256) << 20, "{} MiB", resident >> 20);
     std::thread::scope(|scope| {
         for client in &mut deaf {
@@ -202,7 +203,7 @@ fn the_daemon_may_open_as_many_files_as_the_system_allows() {
     kill(&mut child);
 }
 
-/// With fewer descriptors than the clients of one resource could take.
+/// The daemon's descriptor limit is lower than one resource's client limit.
 #[test]
 fn silent_clients_leave_descriptors_to_everyone_else() {
     let mut cluster = Cluster::with_primary(Options::default());
@@ -232,7 +233,7 @@ fn a_payload_that_is_only_announced_takes_no_memory() {
             let mut out = BytesMut::from(&hello[..]);
             client.write_header(1, 0, 32 << 20, false, &mut out);
             stream.write_all(&out).expect("the daemon reads");
-            // The grant comes before the header is looked at, so it is followed by a request of another client.
+            // The handshake reply is sent before the header is parsed, so another client's request follows below.
             stream.read_exact(&mut [0; 100]).expect("the export is granted");
             stream
         })

@@ -1,4 +1,4 @@
-//! A disk of 15 TiB: up within seconds, in the memory of its bitmap.
+//! Checks that a 15 TiB disk attaches within seconds and needs little more memory than its bitmap.
 
 use crate::harness::cluster::wait_disk;
 use crate::harness::configuration::RESOURCE;
@@ -9,7 +9,7 @@ use shimai::model::state::DiskState;
 /// One bit for each 4 KiB of 15 TiB.
 const BITMAP_BYTES: u64 = 480 << 20;
 
-/// The local node alone, promoted by force; a write at the very end.
+/// Force-promotes a single node with a 15 TiB disk, writes the last block, and checks CPU time and memory.
 fn fifteen_tebibytes(format: Format) {
     let formats = [format; 2];
     let mut cluster = Cluster::new(Options { disk_mib: 15 << 20, formats, ..Options::default() });
@@ -17,7 +17,7 @@ fn fifteen_tebibytes(format: Format) {
     cluster.a.start();
     cluster.a.up();
     let status = wait_disk(&cluster.a, DiskState::Inconsistent);
-    // Its own work: what a slow disk takes for it is not counted.
+    // Measure CPU time, so that a slow disk does not count.
     let took = cluster.a.processor_seconds();
     assert!(took < 10, "{took} s of a processor");
     cluster.a.ok(&["primary", "--force", RESOURCE]);

@@ -1,4 +1,4 @@
-//! The daemon ends in order, starts in any state, and follows a changed configuration.
+//! Tests of graceful shutdown, restart in every state, and configuration changes.
 
 use crate::harness::cluster::{is_connected, peer, wait_disk};
 use crate::harness::configuration::{PORT, RESOURCE};
@@ -30,7 +30,7 @@ fn a_terminated_primary_ends_in_order_and_needs_no_resync() {
     ledger.check("alpha's disk", |block| read_at(&cluster.a.disks[0], block * BLOCK, BLOCK as usize));
 }
 
-/// What runs is left as it is: the role, the connection, the client that has the volume open.
+/// A second `up` leaves the role, the connection and open clients unchanged.
 #[test]
 fn up_twice_is_up_once() {
     let cluster = Cluster::with_primary(Options::default());
@@ -79,7 +79,7 @@ fn a_daemon_starts_again_in_every_state() {
         disk: vec!["resync-rate 8M"],
         ..Options::default()
     });
-    // As a Secondary that is Outdated.
+    // Restart an Outdated Secondary.
     cluster.b.ok(&["disconnect", RESOURCE]);
     cluster.b.ok(&["outdate", RESOURCE]);
     assert_eq!(cluster.b.stop(), Some(0));
@@ -89,7 +89,7 @@ fn a_daemon_starts_again_in_every_state() {
     }
     cluster.b.start();
     cluster.b.up();
-    // As the target in the middle of a resync, killed.
+    // Kill the target in the middle of a resync.
     cluster.b.wait("the resync runs", LONG, |status| {
         let volume = &peer(status).volumes[0];
         volume.replication == ConnectionState::SyncTarget && volume.received_kib > 4096
@@ -97,7 +97,7 @@ fn a_daemon_starts_again_in_every_state() {
     cluster.b.kill9();
     cluster.b.start();
     cluster.b.up();
-    // As the source in the middle of a resync, terminated.
+    // Terminate the source in the middle of a resync.
     cluster.a.wait("the resync runs again", LONG, |status| {
         peer(status).volumes[0].replication == ConnectionState::SyncSource
     });
@@ -165,7 +165,7 @@ fn adjust_shows_a_plan_and_then_does_it() {
     cluster.wait_both("connected with protocol A", |status| is_connected(status) && peer(status).protocol == Some('A'));
 }
 
-/// An address that nobody answers at does not stay; one that both change to does.
+/// An address change on one node is rolled back. The same change on both nodes is kept.
 #[test]
 fn an_adjustment_on_trial_is_taken_back_unless_the_peer_is_there_again() {
     let cluster = Cluster::ready(Options::default());
@@ -185,8 +185,8 @@ fn an_adjustment_on_trial_is_taken_back_unless_the_peer_is_there_again() {
     assert_eq!(cluster.a.ok(&["adjust", "--dry-run", RESOURCE]), "");
 }
 
-/// The digests of data and of verify change on a living connection, under load. A secret counts from the next one on; if that comes
-/// before the other node has been adjusted, the two find each other as soon as it is.
+/// The integrity and verify digests change on a live connection under load. A new secret applies from the next
+/// connection. If only one node has it then, they connect as soon as the other is adjusted.
 #[test]
 fn net_options_change_node_by_node_while_applications_write() {
     let net = vec!["data-integrity-alg crc32c", "verify-alg crc32c", "cram-hmac-alg sha1", "shared-secret before"];
@@ -231,7 +231,7 @@ fn adjust_lists_what_waits_for_the_next_attach_until_it_came() {
     assert!(sentence.contains("the size of data/0 cannot change while its disk is attached"), "{sentence}");
 }
 
-/// Each volume has a slot of the device and leaves the others to whoever has them.
+/// Each volume locks only its own slot of the metadata device.
 #[test]
 fn volumes_share_a_metadata_device() {
     let mut cluster = Cluster::new(Options { volumes: 2, ..Options::default() });
@@ -249,7 +249,7 @@ fn volumes_share_a_metadata_device() {
         cluster.a.ok(&["new-current-uuid", "--clear-bitmap", &format!("{RESOURCE}/{volume}")]);
     }
     cluster.wait_in_sync();
-    // The daemon has two slots; the third is free, and none of the two is.
+    // The daemon holds both of its slots. The third is unused.
     cluster.a.refused(&["dump-md", &format!("{RESOURCE}/1")], 20);
     cluster.a.ok(&["detach", &format!("{RESOURCE}/1")]);
     cluster.a.ok(&["dump-md", "--force", &format!("{RESOURCE}/1")]);
@@ -270,7 +270,7 @@ fn adjust_brings_up_what_is_down() {
     cluster.wait_both("connected", is_connected);
 }
 
-/// A peer that hangs holds the writes for a while only: it is dropped, and taken back when it wakes up.
+/// A frozen peer delays writes only until it is disconnected. It reconnects when it resumes.
 #[test]
 fn a_frozen_peer_is_dropped_and_taken_back() {
     let cluster = Cluster::with_primary(Options { formats: Format::BOTH_V08, ..Options::default() });
@@ -295,7 +295,7 @@ fn a_wait_for_a_resync_ends_when_both_disks_are_good_and_not_before() {
     assert!(unanswered.contains("waiting for the connection"), "{unanswered}");
     cluster.b.up();
     cluster.a.ok(&["wait-connect", RESOURCE]);
-    // Connected, and nobody has said which disk counts.
+    // The nodes are connected, but both disks are still Inconsistent.
     let hopeless = cluster.a.refused(&["wait-sync", RESOURCE], 17);
     assert!(hopeless.contains("Inconsistent here and Inconsistent on bravo, and no resync is running"), "{hopeless}");
     cluster.a.ok(&["primary", "--force", RESOURCE]);
@@ -315,7 +315,7 @@ fn a_wait_for_a_resync_ends_when_both_disks_are_good_and_not_before() {
     cluster.a.refused(&["wait-sync", RESOURCE], 11);
 }
 
-/// A log on a full disk, or whose reader has gone, is no reason to stop serving.
+/// A log on a full disk, or one whose reader has exited, must not stop the daemon.
 #[test]
 fn a_daemon_whose_log_cannot_be_written_serves_on() {
     let mut cluster = Cluster::new(Options::default());
@@ -333,14 +333,14 @@ fn a_daemon_whose_log_cannot_be_written_serves_on() {
     cluster.a.assert_alive();
 }
 
-/// Whoever reads the log may stop reading it: what the pipe does not take waits for nobody.
+/// The daemon must not block when the reader of its log stops reading and the pipe fills.
 #[test]
 fn a_daemon_whose_log_is_not_read_serves_on() {
     use std::os::fd::AsRawFd;
     let mut cluster = Cluster::new(Options::default());
     cluster.create_md();
     let (unread, log) = std::io::pipe().expect("descriptors are left");
-    // A pipe of a page is full after some lines.
+    // A one-page pipe fills after a few lines.
     let size = nix::fcntl::fcntl(&log, nix::fcntl::FcntlArg::F_SETPIPE_SZ(4096)).expect("Linux pipes can be resized");
     assert_eq!(size, 4096);
     cluster.a.start_with_log(format!("/proc/self/fd/{}", log.as_raw_fd()).as_ref());
@@ -349,7 +349,7 @@ fn a_daemon_whose_log_is_not_read_serves_on() {
     cluster.wait_both("connected", is_connected);
     cluster.a.ok(&["new-current-uuid", "--clear-bitmap", RESOURCE]);
     cluster.a.ok(&["primary", RESOURCE]);
-    // Each time it is left and found again it says a dozen lines.
+    // Each disconnect and reconnect logs about a dozen lines.
     for _ in 0..6 {
         cluster.b.ok(&["disconnect", RESOURCE]);
         cluster.b.ok(&["connect", RESOURCE]);
@@ -361,7 +361,7 @@ fn a_daemon_whose_log_is_not_read_serves_on() {
     drop(unread);
 }
 
-/// Who asks for the end may stop waiting for it; what has not ended yet can still be looked at and let go.
+/// The `shutdown` command may time out. The daemon still accepts `role` and `resume-io`, and then exits.
 #[test]
 fn a_shutdown_whose_asker_has_gone_ends_in_order() {
     let mut cluster = Cluster::with_primary(Options::default());
@@ -369,7 +369,7 @@ fn a_shutdown_whose_asker_has_gone_ends_in_order() {
     load.wait_for(200);
     let ledger = load.stop();
     cluster.a.ok(&["suspend-io", RESOURCE]);
-    // Only a request that is held keeps the daemon from ending, and none that came before the order is.
+    // Only a suspended request delays the shutdown, so start new writes after `suspend-io`.
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 5, ledger);
     cluster.a.wait("a write is held", SHORT, |status| status.volumes[0].upper_pending > 0);
     let given_up = cluster.a.refused(&["--timeout", "1", "shutdown"], 20);
@@ -417,7 +417,7 @@ fn a_deadline_is_told_as_it_was_given() {
     cluster.a.refused(&["--timeout", "0", "wait-connect", RESOURCE], 5);
 }
 
-/// Like one on a network whose server has gone.
+/// The disk hangs like a network disk whose server is gone.
 #[test]
 fn a_disk_that_does_not_answer_is_named_and_can_be_let_go() {
     let disk = FailingDisk::new(64 << 20);
@@ -426,7 +426,7 @@ fn a_disk_that_does_not_answer_is_named_and_can_be_let_go() {
     node.edit_config(&format!("disk {};", node.disks[0].display()), &format!("disk {};", disk.volume().display()));
     node.ok(&["create-md", RESOURCE]);
     disk.hang();
-    // Its end is heard while it brings everything up.
+    // SIGTERM is handled while `--up` is still opening the disk.
     node.daemon_arguments.push("--up".into());
     node.start();
     node.wait("the disk is being opened", SHORT, |status| status.volumes[0].reason.is_some());

@@ -1,4 +1,4 @@
-//! What two nodes of shimai can do on their link beyond DRBD 8.4: TLS, and a compressed resync.
+//! Tests of shimai's extensions to the DRBD 8.4 link: TLS and compressed resync.
 
 use std::fs;
 
@@ -26,7 +26,7 @@ fn with_tls(authority: &Authority) -> Cluster {
     cluster.made_ready()
 }
 
-/// Does something, and waits until a node's log says these words once more.
+/// Runs `act` and waits until the node logs `words` one more time.
 fn provoke(node: &Node, words: &str, act: impl FnOnce()) {
     let count = || fs::read_to_string(node.log()).unwrap().matches(words).count();
     let before = count();

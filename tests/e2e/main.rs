@@ -1,6 +1,6 @@
-//! The real daemons, as pairs on one machine: real disks, a real wire, real clients, real crashes.
+//! End-to-end tests of daemon pairs on one machine, with real disks, network, clients and crashes.
 //!
-//! Run as root: `cargo test --release --test e2e`. `SHIMAI_E2E_ROUNDS=20` tells the random stories twenty times.
+//! Run as root: `cargo test --release --test e2e`. `SHIMAI_E2E_ROUNDS=20` runs 20 rounds of each random test.
 
 mod administration;
 mod agent;

@@ -1,4 +1,4 @@
-//! What monitoring and cluster agents do: they call `drbdadm` and `drbdsetup`, and read events.
+//! Tests shimai invoked as `drbdadm` and `drbdsetup`, and its event stream, as monitoring tools and agents use them.
 
 use crate::harness::configuration::RESOURCE;
 use crate::harness::nbd::Nbd;
@@ -13,7 +13,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 
-/// The program of `node` under another name, told by its environment where everything is.
+/// Returns a command that runs shimai through a symlink `name`, with the paths of `node` in its environment.
 fn tool(node: &Node, name: &str) -> Command {
     let link = node.folder.join(name);
     if !link.exists() {
@@ -25,7 +25,7 @@ fn tool(node: &Node, name: &str) -> Command {
     command
 }
 
-/// What `drbdadm role data` and its like answer.
+/// Runs a command line such as `drbdadm role data` on a node.
 fn call(node: &Node, line: &str) -> Answer {
     let mut words = line.split(' ');
     let output = tool(node, words.next().expect("a name")).args(words).output().expect("it can be run");
@@ -47,7 +47,7 @@ fn refused(node: &Node, line: &str, exit: i32) -> String {
     answer.err
 }
 
-/// Someone who reads events, and ends with the test.
+/// A background process that reads events into a file. Dropping it kills the process.
 struct Watcher {
     child: Child,
     input: Option<ChildStdin>,
@@ -74,7 +74,7 @@ impl Watcher {
         String::from_utf8_lossy(&fs::read(&self.lines).expect("the watcher writes it")).into_owned()
     }
 
-    /// Waits for a line.
+    /// Waits until the output contains exactly `line`.
     #[track_caller]
     fn wait_for(&self, line: &str) {
         until(&format!("the line {line}"), SHORT, || {
@@ -96,7 +96,7 @@ fn pair() -> Cluster {
     Cluster::with_primary(Options { style: Style::Nine, ..Options::default() })
 }
 
-/// Where the test keeps its files says nothing.
+/// Replaces the test's temporary path with `FOLDER`.
 fn without_folder(text: &str, folder: &Path) -> String {
     text.replace(&*folder.to_string_lossy(), "FOLDER")
 }
@@ -166,10 +166,10 @@ fn a_change_is_told_while_it_is_watched() {
     });
 }
 
-/// Each node calls its own handlers, and who watches it hears of them.
+/// Each node calls its own handlers, and reports the calls in its event stream.
 #[test]
 fn a_split_brain_is_told_of_on_both_nodes() {
-    // One that is not configured is told of all the same.
+    // A handler that is not configured is reported too.
     let handlers = vec!["split-brain \"exit 3\""];
     let cluster = Cluster::with_primary(Options { style: Style::Nine, handlers, ..Options::default() });
     let watchers = cluster.nodes().map(|node| Watcher::new(&cluster, node, "drbdsetup events2 data"));
@@ -183,7 +183,7 @@ fn a_split_brain_is_told_of_on_both_nodes() {
     }
 }
 
-/// What drbd-reactor does: the counters come when they are asked for, and only of what has others than before.
+/// Like drbd-reactor, poll for counters. Only objects whose counters changed are reported.
 #[test]
 fn counters_are_told_when_standard_input_asks() {
     let cluster = pair();
@@ -206,7 +206,7 @@ fn counters_are_told_when_standard_input_asks() {
     assert_eq!(changes(&watcher, "path"), 1, "it has no counters: {}", watcher.text());
 }
 
-/// DRBD's own screen, which runs the first `drbdsetup` it finds.
+/// Runs DRBD's own monitor, which uses the first `drbdsetup` in `PATH`.
 #[test]
 fn drbdmon_shows_the_pair() {
     let cluster = pair();
@@ -281,7 +281,7 @@ fn the_tools_answer_by_their_names_and_exit_as_they_do() {
     assert_eq!(ok(a, "drbdadm -d adjust all"), "");
 }
 
-/// What an operator sets for the time being, as `drbdadm` and `drbdsetup` take it.
+/// Sets temporary options with the syntax of `drbdadm` and `drbdsetup`.
 #[test]
 fn options_count_until_the_next_adjust() {
     let cluster = pair();
@@ -304,7 +304,7 @@ fn options_count_until_the_next_adjust() {
     assert_eq!(differs(), "");
 }
 
-/// Without a terminal nobody can be asked: a force that gives something up says what, and needs another word.
+/// Without a terminal there is no prompt, so a force that discards writes explains the loss and needs `--yes`.
 #[test]
 fn a_force_that_gives_writes_up_needs_a_word_but_not_under_drbds_name() {
     let cluster = pair();
@@ -317,14 +317,14 @@ fn a_force_that_gives_writes_up_needs_a_word_but_not_under_drbds_name() {
     assert_eq!(ok(node, "drbdadm role data:alpha"), "Secondary/Unknown\n");
     ok(node, "drbdadm primary --force data");
     node.ok(&["secondary", RESOURCE]);
-    // Its data is current by its own word now.
+    // The node now considers its own data current.
     node.ok(&["primary", "--force", RESOURCE]);
     node.ok(&["secondary", RESOURCE]);
     node.ok(&["outdate", RESOURCE]);
     node.ok(&["primary", "--force", "--yes", RESOURCE]);
 }
 
-/// At boot: as long as the configuration says, and no longer.
+/// At boot, the wait lasts as long as `wfc-timeout` and no longer.
 #[test]
 fn a_wait_ends_after_the_configured_time() {
     let cluster = pair();
@@ -336,7 +336,7 @@ fn a_wait_ends_after_the_configured_time() {
     assert!(refused(node, "drbdadm -- --wfc-timeout=2 wait-connect data", 5).contains("after 2 s"));
 }
 
-/// A Primary that was alone when it crashed will hardly find its peer now.
+/// A Primary that crashed while disconnected is unlikely to find its peer, so `degr-wfc-timeout` applies.
 #[test]
 fn a_wait_is_as_long_as_is_configured_for_how_the_node_went_down() {
     let mut cluster = pair();
@@ -351,7 +351,7 @@ fn a_wait_is_as_long_as_is_configured_for_how_the_node_went_down() {
     assert!(refused(node, "drbdadm wait-connect data", 5).contains("after 3 s"));
     assert!(refused(node, "drbdsetup wait-connect 0 --wfc-timeout=60 --degr-wfc-timeout=2", 5).contains("after 2 s"));
 
-    // Nobody looks for the peer, as after a split brain.
+    // Make the node StandAlone, as after a split brain.
     node.ok(&["disconnect", RESOURCE]);
     assert!(refused(node, "drbdadm wait-connect data", 11).contains("is not trying to connect"));
     assert!(refused(node, "drbdadm wait-connect data --wait-after-sb", 5).contains("after 3 s"));

@@ -1,4 +1,4 @@
-//! Clients that others wrote find in the volume what a plain file would give them.
+//! Checks that third-party NBD clients get the same results from a volume as from a plain file.
 
 use crate::crowds::primary_with;
 use crate::harness::clients::{fio_verify, nbdcopy, nbdinfo, nbdinfo_all, qemu_io, try_qemu_io};
@@ -14,7 +14,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
 
-/// A file with random contents and holes.
+/// Creates a file of `mib` MiB with random data and zero ranges.
 pub(crate) fn sample_file(cluster: &Cluster, mib: u64) -> PathBuf {
     let path = cluster.scratch().join("sample.img");
     let mut dice = Dice::new(11);
@@ -61,7 +61,7 @@ fn nbdinfo_lists_every_volume() {
     }
 }
 
-/// Over the wire, from the other node's namespace: in, out, and the same.
+/// Copies data in and out over TCP from the other node's namespace, and compares it.
 #[test]
 fn a_volume_is_served_over_tcp() {
     let address = format!("{}:10809", address(0));
@@ -79,7 +79,7 @@ fn a_volume_is_served_over_tcp() {
     cluster.assert_in_sync_and_identical();
 }
 
-/// The largest request there is, in both directions; what is larger is refused and harms nobody.
+/// Reads and writes the maximum request size. A larger request is refused, and the connection stays usable.
 #[test]
 fn requests_of_64_mib_are_served() {
     const LARGEST: usize = 64 << 20;
@@ -88,7 +88,7 @@ fn requests_of_64_mib_are_served() {
     let block: Vec<u8> = (0..1 << 16).map(|_| dice.below(256) as u8).collect();
     let payload = block.repeat(LARGEST / block.len());
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
-    // Not at the beginning of an extent of the activity log.
+    // Not aligned to an activity log extent.
     let offset = (5 << 20) + 512;
     nbd.write(offset, &payload).expect("the write is done");
     assert!(nbd.read(offset, LARGEST as u32).expect("the read is done") == payload, "the same is read");
@@ -115,7 +115,7 @@ fn nbdcopy_brings_a_file_in_and_out() {
 fn qemu_img_converts_into_a_volume_and_compares() {
     let cluster = Cluster::with_primary(Options::default());
     let (sample, uri) = (sample_file(&cluster, 32), cluster.a.nbd_uri(0));
-    // A volume cannot be created, only filled; the image must be as large as it.
+    // qemu-img cannot create a volume, only fill it, so the image must have the same size.
     let file = fs::File::options().write(true).open(&sample).expect("it is ours");
     file.set_len(cluster.a.status().volumes[0].size_sectors * 512).expect("it can grow");
     run(tool("qemu-img").args(["convert", "-n", "-f", "raw", "-O", "raw"]).arg(&sample).arg(&uri));
@@ -154,7 +154,7 @@ fn qemu_io_gets_the_same_from_a_volume_and_from_a_file() {
 fn discarded_ranges_stay_equal_on_both_nodes() {
     let cluster = Cluster::with_primary(Options::default());
     let uri = cluster.a.nbd_uri(0);
-    // Ends that lie within blocks: a discard must not eat their other halves.
+    // Unaligned discards must preserve the rest of their first and last blocks.
     let lines = ["write -P 5 0 8M", "discard 1M 2M", "discard 4198912 524800", "discard 6M 512", "read -P 5 0 1M"];
     qemu_io(&uri, &lines);
     let qemu_read = qemu_io(&uri, &["read -P 5 3M 1M", "read -P 5 7M 1M"]);

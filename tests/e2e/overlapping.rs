@@ -1,4 +1,4 @@
-//! Writes that overlap in flight: each node might complete them in an order of its own, and must not.
+//! Checks that both nodes apply overlapping in-flight writes in the same order.
 
 use crate::harness::configuration::RESOURCE;
 use crate::harness::tools::{nbd_script, run};

@@ -1,4 +1,4 @@
-//! The pair under a real Pacemaker, set up with the lines that guides for DRBD have.
+//! Tests a pair under real Pacemaker, configured with the commands from DRBD guides.
 
 use crate::harness::cluster::is_connected;
 use crate::harness::configuration::RESOURCE;
@@ -9,8 +9,9 @@ use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Node, Options};
 use shimai::model::state::Role;
 
-/// As pasted, but for provider and type, and a monitor for the promoted instance, at which nobody would look otherwise. Both
-/// nodes have one /dev, so there are no devices. The service is an address that follows the data.
+/// The guide's commands, with shimai's provider and type, and an added monitor without which the promoted instance
+/// would go unchecked. Devices are off because both nodes share one /dev. The service is a virtual IP that follows the
+/// data.
 const GUIDE: &str = "
 pcs resource create VirtualIP ocf:heartbeat:IPaddr2 ip=10.77.0.100 cidr_netmask=24 op monitor interval=30s
 pcs resource create WebData ocf:shimai:volume drbd_resource=data devices=false op monitor interval=30s op monitor interval=5s role=Promoted promotable promoted-max=1 promoted-node-max=1 clone-max=2 clone-node-max=1 notify=true
@@ -19,7 +20,7 @@ pcs constraint colocation add WebGroup with WebData-clone INFINITY with-rsc-role
 pcs constraint order promote WebData-clone then start WebGroup
 ";
 
-/// Lets the agent on this node look at its data, and waits until the cluster has its score; none is no score.
+/// Repeats the agent's monitor on `node` until the cluster has `score`. An empty string means no score.
 fn assert_score(node: &Node, manager: &Manager, score: &str) {
     until(&format!("{} has the score {score:?}", node.name), LONG, || {
         manager.says(&["crm_resource", "--force-check", "--resource", "WebData"]);
@@ -29,7 +30,7 @@ fn assert_score(node: &Node, manager: &Manager, score: &str) {
     });
 }
 
-/// Both nodes, the one that is promoted first, as soon as the pair and the cluster agree about that.
+/// Waits until the daemons and Pacemaker agree on the promoted node, and returns the pair with that node first.
 fn promoted_first(mut pair: [(&mut Node, Manager); 2]) -> [(&mut Node, Manager); 2] {
     let is_swapped = until("one of both is promoted", LONG, || {
         let roles = [0, 1].map(|side: usize| pair[side].0.try_status().ok().filter(is_connected).map(|it| it.role));
@@ -73,7 +74,7 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     }
     let [manager_a, manager_b] = cluster.nodes().map(Manager::start);
     manager_a.wait_for(&["Online: [ alpha bravo ]"]);
-    // `pcs` sends a difference, which is refused if the nodes' joining has changed the configuration meanwhile.
+    // `pcs` sends a diff, which is rejected if a joining node has changed the CIB meanwhile.
     until("the nodes have joined", LONG, || {
         let states = ["alpha", "bravo"].map(|node| manager_a.says(&["crmadmin", "--status", node])).concat();
         if states.contains("S_IDLE") && states.contains("S_NOT_DC") { Ok(()) } else { Err(states) }
@@ -100,7 +101,7 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     second.ok(&["wait-sync", RESOURCE]);
     assert_score(second, second_manager, "10000");
 
-    // The daemon crashes, and its service starts it again: that the resource is up is the cluster's business.
+    // The daemon crashes and its service restarts it. Pacemaker must bring the resource up again.
     let [(first, first_manager), second] = pair;
     let load_before = load(first, Ledger::default());
     first.kill9();
@@ -110,7 +111,7 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     second.ok(&["wait-sync", RESOURCE]);
     check_disk(first, &ledger);
 
-    // The node loses its power.
+    // Simulate a power loss of the node.
     let load_before = load(first, ledger);
     network.cut();
     drop(first_manager);

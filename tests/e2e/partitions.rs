@@ -1,4 +1,4 @@
-//! The wire between the daemons is cut, pulled and mended under a verifying writer.
+//! Interrupts and restores the replication link under a verifying writer.
 
 use crate::harness::cluster::{is_connected, out_of_sync_kib, peer};
 use crate::harness::configuration::RESOURCE;
@@ -7,8 +7,8 @@ use crate::harness::load::{BLOCK, Dice, Ledger, Load};
 use crate::harness::network::Network;
 use crate::harness::{Cluster, Format, LONG, Options, rounds, seed};
 
-/// Writes on through an outage; the resync moves what was written meanwhile: in every other round, in which the writer has
-/// stopped before the peer is there again, exactly that.
+/// Writes through an outage and bounds what the resync moves. In every second round the writer stops before the
+/// reconnect, and the amount must be exact.
 fn outage(protocol: char, formats: [Format; 2], begin: fn(&Network)) {
     let cluster = Cluster::with_primary(Options { protocol, formats, disk_mib: 256, ..Options::default() });
     let mut dice = Dice::new(seed(400));
@@ -30,7 +30,7 @@ fn outage(protocol: char, formats: [Format; 2], begin: fn(&Network)) {
             cluster.network.heal();
         } else {
             sent_before = sent_kib(&cluster);
-            // In this order: a write between the two is counted twice rather than never.
+            // Read in this order, so that a write in between is counted twice and not missed.
             let acknowledged = load.acknowledged();
             least = out_of_sync_kib(&cluster.a);
             cluster.network.heal();
@@ -97,7 +97,7 @@ fn during_an_outage_exactly_the_written_blocks_are_marked() {
 fn an_outage_in_the_middle_of_a_resync_is_taken_up_again() {
     let cluster = Cluster::with_primary(Options {
         disk_mib: 256,
-        // Slow enough to be caught in the middle.
+        // Slow enough to interrupt the resync.
         disk: vec!["resync-rate 8M"],
         ..Options::default()
     });

@@ -1,6 +1,7 @@
-//! What protocols A, B and C promise: which acknowledged writes the other node has when both die at the worst moment.
+//! Tests the guarantees of protocols A, B and C: which acknowledged writes the peer has when both nodes crash at the
+//! worst moment.
 //!
-//! | a write is lost that was | A | B | C |
+//! | state of a lost write that was | A | B | C |
 //! |---|---|---|---|
 //! | on the link | acknowledged | waiting | waiting |
 //! | in the peer's memory | acknowledged | acknowledged | waiting |
@@ -13,14 +14,15 @@ use crate::harness::nbd::Nbd;
 use crate::harness::{Options, SHORT};
 use nix::sys::signal::Signal;
 
-/// Nobody gives the other up while the test looks.
+/// Timeouts long enough that neither node disconnects during the test.
 const PATIENT: [&str; 4] = ["timeout 600", "ping-int 120", "connect-int 120", "ping-timeout 300"];
 
 fn filled(byte: u8) -> Vec<u8> {
     vec![byte; BLOCK as usize]
 }
 
-/// Loses what is under way on both nodes, after a write that bravo's disk does not take and one that does not reach bravo.
+/// Crashes both nodes with two writes in flight: one stuck at bravo's disk, and one that never reaches bravo.
+/// `is_acknowledged` says which of them the client must see acknowledged.
 fn dies(protocol: char, is_acknowledged: [bool; 2]) {
     let mut disk = FailingDisk::new(DISK_MIB << 20);
     let options = Options { protocol, disk_mib: DISK_MIB, net: PATIENT.to_vec(), ..Options::default() };
@@ -29,7 +31,7 @@ fn dies(protocol: char, is_acknowledged: [bool; 2]) {
     for block in 0..3 {
         nbd.write(block * BLOCK, &filled(b'0')).expect("the write is done");
     }
-    // With A and B that is later than the acknowledgement.
+    // Under protocols A and B, the peer's disk gets the write after the acknowledgement.
     cluster.wait_in_sync();
 
     disk.hang();

@@ -1,5 +1,4 @@
-//! A disk is replaced while the other node serves, by a larger one or by one that is too small; and two nodes that do not have
-//! the same volumes.
+//! Tests replacing a disk under load with a larger or a too small one, and nodes with different sets of volumes.
 
 use crate::harness::cluster::is_connected;
 use crate::harness::configuration::RESOURCE;
@@ -10,7 +9,8 @@ use shimai::model::state::{ConnectionState, DiskState, Role};
 
 const MIB: u64 = 64;
 
-/// Detaches bravo's disk under load, puts a blank one of that size in its place; the device's size and the load.
+/// Detaches bravo's disk under load and replaces it with a blank one of `mib` MiB. Returns the volume's size in sectors
+/// and the running load.
 fn replace(cluster: &Cluster, mib: u64) -> (u64, Load) {
     let sectors = cluster.a.status().volumes[0].size_sectors;
     let blocks = (0..500).map(|at| at * 30).collect();
@@ -25,7 +25,7 @@ fn replace(cluster: &Cluster, mib: u64) -> (u64, Load) {
 
 #[test]
 fn a_larger_disk_takes_the_place_of_one_under_load() {
-    // The load alone would hold the resync at its minimum rate.
+    // Otherwise the load would throttle the resync to its minimum rate.
     let cluster = Cluster::with_primary(Options { disk_mib: MIB, disk: vec!["c-min-rate 0"], ..Options::default() });
     let (sectors, load) = replace(&cluster, 2 * MIB);
     cluster.b.ok(&["attach", RESOURCE]);
@@ -52,7 +52,7 @@ fn a_disk_that_is_too_small_is_refused_and_the_other_node_serves_on() {
     assert_eq!(status.volumes[0].size_sectors, sectors);
 }
 
-/// A volume that only one node has is no obstacle to the role of both.
+/// A volume that only one node has does not prevent promoting either node.
 #[test]
 fn a_node_with_a_volume_that_its_peer_lacks_can_be_promoted() {
     let mut cluster = Cluster::new(Options { volumes: 2, ..Options::default() });

@@ -1,4 +1,4 @@
-//! Disks grow under a volume that is in use, and daemons die while it follows.
+//! Tests online resize under load, including daemon crashes during it.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ fn options(format: Format) -> Options {
     Options { formats: [format; 2], disk_mib: 64, ..Options::default() }
 }
 
-/// The file below a node's disk gets another size.
+/// Resizes a node's backing file.
 fn set_disk(node: &Node, mebibytes: u64) {
     let file = fs::File::options().write(true).open(&node.disks[0]).expect("the disk is ours");
     file.set_len(mebibytes * MIB).expect("a sparse file can have any size");
@@ -25,7 +25,7 @@ fn sectors(node: &Node) -> u64 {
     node.status().volumes[0].size_sectors
 }
 
-/// Blocks that were there from the beginning.
+/// Returns blocks within the volume's original size.
 fn blocks() -> Vec<u64> {
     (0..600).map(|at| at * 25).collect()
 }
@@ -34,7 +34,7 @@ fn load(cluster: &Cluster, seed: u64, ledger: Ledger) -> Load {
     Load::start(&cluster.a.nbd_socket(), RESOURCE, blocks(), seed, ledger)
 }
 
-/// Drbdmeta finds the metadata of both disks where they end, and the size in it.
+/// Stops both daemons and asserts that drbdmeta finds the metadata at the new end of each disk, with size `sectors`.
 fn assert_readable(cluster: &mut Cluster, sectors: u64) {
     assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
     for node in cluster.nodes() {
@@ -52,7 +52,7 @@ fn grows(format: Format) {
     let mut old_client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
     writer.wait_for(300);
     cluster.nodes().iter().for_each(|node| set_disk(node, 160));
-    // From the other node for once.
+    // Run the command on the Secondary this time.
     cluster.b.ok(&["resize", RESOURCE]);
     writer.wait_for(300);
     for node in cluster.nodes() {
@@ -84,7 +84,8 @@ fn a_v09_volume_grows_under_load_and_shrinks() {
     grows(Format::V09);
 }
 
-/// Either daemon is killed at any moment of a resize. What was acknowledged is there, and the next resize comes to its end.
+/// Kills either daemon at a random point of a resize. No acknowledged write may be lost, and the next resize must
+/// complete.
 fn dies(format: Format) {
     let mut cluster = Cluster::with_primary(options(format));
     let mut dice = Dice::new(seed(4));
@@ -132,7 +133,7 @@ fn a_daemon_that_is_killed_while_a_v09_volume_grows_loses_nothing() {
     dies(Format::V09);
 }
 
-/// By `up` on one node, by hand on the other.
+/// `up` moves the metadata on one node, and `check-resize` on the other.
 #[test]
 fn disks_that_grow_while_the_daemons_are_down_are_found_again() {
     let mut cluster = Cluster::with_primary(options(Format::V09));
@@ -154,7 +155,8 @@ fn disks_that_grow_while_the_daemons_are_down_are_found_again() {
     cluster.wait_both("connected", is_connected);
     cluster.a.ok(&["primary", RESOURCE]);
     cluster.a.ok(&["resize", RESOURCE]);
-    // If it has grown at the handshake of two equal disks, what was added is marked only, until they meet as unequal.
+    // If the volume grew in the handshake of two equal disks, the new area is only marked. It is resynced at the next
+    // connection.
     cluster.a.ok(&["disconnect", RESOURCE]);
     cluster.a.ok(&["connect", RESOURCE]);
     cluster.assert_in_sync_and_identical();
@@ -164,7 +166,7 @@ fn disks_that_grow_while_the_daemons_are_down_are_found_again() {
     assert_readable(&mut cluster, size);
 }
 
-/// What is refused says why, and what helps.
+/// Each refusal gives its reason and a remedy.
 #[test]
 fn a_resize_that_cannot_be_is_refused_in_words() {
     let cluster = Cluster::with_primary(options(Format::V08));

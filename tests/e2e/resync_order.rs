@@ -1,4 +1,4 @@
-//! Resyncs that come one after the other (`resync-after`), and what is refused before anything is up.
+//! Tests of `resync-after`, and of configurations that `up` refuses.
 
 use crate::harness::cluster::peer;
 use crate::harness::configuration::RESOURCE;
@@ -7,7 +7,7 @@ use crate::harness::{Cluster, Format, LONG, Options};
 use shimai::model::state::ConnectionState;
 use std::fs;
 
-/// Two volumes of which the second is resynchronised after the first.
+/// Returns a pair whose volume 1 resyncs after volume 0. `first_after` is extra configuration for volume 0.
 fn cluster(first_after: &str) -> Cluster {
     let options = Options { volumes: 2, formats: Format::BOTH_V08, disk: vec!["resync-rate 4M"], ..Options::default() };
     let cluster = Cluster::new(options);
@@ -33,7 +33,7 @@ fn the_second_volume_waits_for_the_first_on_both_nodes() {
         let mut nbd = Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/{volume}")).expect("a Primary serves");
         (0..mib).for_each(|at| nbd.write(at << 20, &vec![at as u8 + 1; 1 << 20]).expect("the write is done"));
     }
-    // Only a resync that has begun is waited for, and which begins first is up to the disks.
+    // `resync-after` waits only for a running resync, and disk timing decides which starts first.
     cluster.b.ok(&["pause-sync", &format!("{RESOURCE}/1")]);
     cluster.b.ok(&["connect", RESOURCE]);
     cluster.b.wait("the first has begun", LONG, |it| peer(it).volumes[0].replication == ConnectionState::SyncTarget);

@@ -1,4 +1,4 @@
-//! Both sides wrote apart: nobody's data is dropped without a word from the operator or a policy.
+//! Split-brain tests: data is discarded only by the operator or a configured policy.
 
 use crate::harness::cluster::{is_connected, is_in_sync, is_stand_alone, peer};
 use crate::harness::configuration::RESOURCE;
@@ -12,14 +12,14 @@ fn write(node: &Node, block: u64, byte: u8) {
     nbd.flush().expect("the flush is done");
 }
 
-/// A pair that has written apart and meets again.
+/// Returns a pair in split brain, with the link restored.
 fn diverge(options: Options, demote: bool) -> Cluster {
     let cluster = Cluster::with_primary(options);
     write_apart(&cluster, demote);
     cluster
 }
 
-/// Cuts the wire, promotes both, writes on both, and lets them meet again as Secondaries if `demote`.
+/// Cuts the link, writes on both nodes as Primaries, demotes both if `demote`, and restores the link.
 pub(crate) fn write_apart(cluster: &Cluster, demote: bool) {
     write(&cluster.a, 0, 0x01);
     cluster.cut(&cluster.a);
@@ -37,7 +37,7 @@ pub(crate) fn write_apart(cluster: &Cluster, demote: bool) {
     cluster.network.heal();
 }
 
-/// Waits until the split brain is known; the one that finds out gives up, the other may go on looking.
+/// Waits until a node detects the split brain and goes StandAlone. The other may keep trying to connect.
 fn wait_for_verdict(cluster: &Cluster) {
     let found = crate::harness::wait::until("somebody is StandAlone", LONG, || {
         let found = cluster.nodes().into_iter().find(|node| is_stand_alone(&node.status()));
@@ -59,7 +59,7 @@ fn a_split_brain_ends_the_connection_and_the_operator_chooses() {
         assert_eq!(nbd.read(others * 4096, 4096).expect("a read")[0], 0, "{} did not merge", node.name);
     }
     cluster.b.wait("the client has left", LONG, |status| !status.volumes[0].open);
-    // Whoever still looks for the other is told to stop first, as DRBD's manual says.
+    // Disconnect first in case the node is still trying to connect, as DRBD's manual says.
     cluster.b.shimai(&["disconnect", RESOURCE]);
     cluster.b.ok(&["secondary", RESOURCE]);
     cluster.b.ok(&["connect", "--discard-my-data", RESOURCE]);

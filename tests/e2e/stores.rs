@@ -1,4 +1,4 @@
-//! Stores that are not a plain file on a file system that can do everything.
+//! Tests of other backing stores: block devices, and file systems with missing features.
 
 use std::fs;
 use std::os::unix::fs::OpenOptionsExt;
@@ -10,10 +10,10 @@ use crate::harness::disks::{LoopDevice, RamFolder, make_sparse};
 use crate::harness::nbd::Nbd;
 use crate::harness::{Cluster, Options};
 
-/// The flag of open(2) that asks for a block device alone.
+/// The open(2) flag for exclusive access to a block device.
 const O_EXCL: i32 = 0o200;
 
-/// Brings a pair up whose disks are these instead of the usual files; alpha is Primary.
+/// Brings a pair up on `disks` instead of the default files, with alpha as Primary.
 fn bring_up_on(cluster: &mut Cluster, disks: [&str; 2]) {
     for (usual, disk) in [cluster.a.disks[0].clone(), cluster.b.disks[0].clone()].iter().zip(disks) {
         for node in cluster.nodes() {
@@ -29,7 +29,7 @@ fn bring_up_on(cluster: &mut Cluster, disks: [&str; 2]) {
     cluster.a.ok(&["primary", RESOURCE]);
 }
 
-/// A pair on loop devices with sectors of this size. The devices go after the daemons.
+/// Returns a pair on loop devices with the given sector size. The devices must be dropped after the daemons.
 fn on_loop_devices(sector_bytes: u32) -> (Cluster, [LoopDevice; 2]) {
     let mut cluster = Cluster::new(Options::default());
     let devices = [&cluster.a, &cluster.b].map(|node| LoopDevice::attach(&node.disks[0], sector_bytes));
@@ -83,12 +83,12 @@ fn a_store_that_cannot_unmap_offers_no_trim_and_writes_zeroes() {
     assert!(refused.contains("TRIM"), "{refused}");
     drop(client);
     assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
-    // The folder of the cluster can be removed only when nothing is mounted in it.
+    // Unmount first, so that the cluster's directory can be removed.
     drop(folder);
     drop(cluster);
 }
 
-/// A metadata device that two volumes share is closed to everybody else, as a device of one volume is.
+/// A metadata device shared by two volumes is held exclusively against other programs, like any other device.
 #[test]
 fn a_shared_metadata_device_is_taken_for_others_and_one_that_others_use_is_left_alone() {
     let mut cluster = Cluster::new(Options { volumes: 2, ..Options::default() });
@@ -99,7 +99,7 @@ fn a_shared_metadata_device_is_taken_for_others_and_one_that_others_use_is_left_
         let line = |meta: &str| format!("disk {};\n            meta-disk {meta};", disk.display());
         cluster.a.edit_config(&line("internal"), &line(&format!("{}[{volume}]", device.path())));
     }
-    // How mount, mkfs, LVM and md ask for a device.
+    // Open exclusively, as mount, mkfs, LVM and md do.
     let taken = || fs::File::options().read(true).custom_flags(O_EXCL).open(device.path());
 
     let other = taken().expect("nobody has the device");
@@ -114,7 +114,7 @@ fn a_shared_metadata_device_is_taken_for_others_and_one_that_others_use_is_left_
     assert!(taken().is_err(), "both volumes have it");
     cluster.a.ok(&["detach", &format!("{RESOURCE}/0")]);
     assert!(taken().is_err(), "the second volume still has it");
-    // The commands of the offline kind go beside the daemon, slot by slot.
+    // Offline commands work on a free slot while the daemon holds another.
     cluster.a.ok(&["create-md", "--force", &format!("{RESOURCE}/0")]);
     cluster.a.ok(&["attach", &format!("{RESOURCE}/0")]);
     cluster.a.ok(&["down", RESOURCE]);

@@ -1,4 +1,4 @@
-//! NBD inside TLS, with libnbd and QEMU as clients: who gets in, and who does not. They run in the server's namespace.
+//! Tests NBD over TLS and its access control. The libnbd and QEMU clients run in the server's namespace.
 
 use std::fs;
 use std::io::Read;
@@ -20,7 +20,7 @@ use crate::harness::{Cluster, Options, SHORT};
 use crate::nbd_clients::sample_file;
 
 const HOST: &str = "127.0.0.1";
-/// A year in which certificates end that are good.
+/// The expiry year of valid certificates.
 pub(crate) const FAR: i32 = 2200;
 
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -32,7 +32,8 @@ impl Authority {
         Self(CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// Fills a folder for a `server` or a `client`. The name is the serial number, too.
+    /// Writes a certificate, its key and the CA certificate to `folder`. `side` is `server` or `client`, and `name` is
+    /// also the serial number.
     pub(crate) fn issue(&self, folder: &Path, side: &str, name: &str, last_year: i32) {
         let (mut parameters, key) = (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
         parameters.distinguished_name.push(DnType::CommonName, name);
@@ -63,7 +64,8 @@ impl Authority {
     }
 }
 
-/// A Primary of two volumes with a port. The clients `db` and `web` have good certificates, `nobody` has none.
+/// A Primary with two volumes and a TLS port. The clients `db` and `web` have valid certificates, and `nobody` has
+/// none.
 struct Site {
     cluster: Cluster,
     authority: Authority,
@@ -139,7 +141,7 @@ fn who_leaves_its_replies_unread_does_not_hold_up_the_end() {
     let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     client.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("it has asked");
     site.cluster.a.wait("it is read", SHORT, |status| status.volumes[0].read_kib >= 32 << 10);
-    // The kernel would give the connection up after a minute.
+    // Time out before the kernel would drop the connection, after a minute.
     site.cluster.a.ok(&["--timeout=50", "shutdown"]);
     assert_eq!(site.cluster.a.wait_for_end(), Some(0));
     assert!(client.wait().unwrap().success());

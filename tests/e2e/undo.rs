@@ -1,4 +1,4 @@
-//! What the loser of a split brain had is kept, shown, and forgotten when it is not wanted any more.
+//! Tests of undo snapshots: the split-brain loser's data is saved, exported, and deleted on request.
 
 use std::fs;
 
@@ -19,7 +19,8 @@ fn write(node: &Node, start: u64, mebibytes: u64, byte: u8) {
     nbd.flush().expect("the flush is done");
 }
 
-/// Alpha wrote 3 MiB alone, bravo 5 MiB, some of it the same; bravo is Primary still. They have met again.
+/// Returns a pair that has detected a split brain. Alpha wrote 3 MiB and bravo 5 MiB, partly overlapping. Bravo is
+/// still Primary.
 fn diverged(options: Options) -> Cluster {
     let cluster = Cluster::with_primary(options);
     write(&cluster.a, 0, 10, 0x01);
@@ -39,12 +40,12 @@ fn device_bytes(node: &Node) -> u64 {
     node.status().volumes[0].size_sectors * 512
 }
 
-/// The data of the loser's disk.
+/// Returns the data area of a node's disk.
 fn disk(node: &Node) -> Vec<u8> {
     read_at(&node.disks[0], 0, device_bytes(node) as usize)
 }
 
-/// The image that is exported.
+/// Reads the whole exported undo snapshot.
 fn image(node: &Node) -> Vec<u8> {
     let mut nbd = Nbd::open(&node.nbd_socket(), IMAGE).expect("it is exported");
     let bytes = device_bytes(node);
@@ -57,7 +58,7 @@ fn assert_same(found: &[u8], expected: &[u8]) {
     assert_eq!((differs, found.len()), (None, expected.len()), "the first block that differs, and the sizes");
 }
 
-/// Bravo gives its writes up.
+/// Resolves the split brain on bravo, discarding bravo's writes.
 fn resolve(cluster: &Cluster) {
     let told = cluster.b.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
     assert!(told.contains("alpha keeps its writes"), "{told}");
@@ -69,7 +70,7 @@ fn both_sides_are_shown_and_the_loser_can_be_had_back() {
     let alpha = ("alpha changed 3 MiB without bravo since 2", serde_json::json!([[0, 3 * MIB]]));
     let bravo = ("bravo changed 5 MiB without alpha since 2", serde_json::json!([[2 * MIB, 5 * MIB]]));
     for (node, own, other) in [(&cluster.a, &alpha, &bravo), (&cluster.b, &bravo, &alpha)] {
-        // Whoever found it knows what the other said.
+        // Only the node that detected the split brain knows the peer's changes.
         let has_found = is_stand_alone(&node.status());
         let text = node.ok(&["split-brain", "show", RESOURCE]);
         assert!(text.contains(own.0) && (!has_found || text.contains(other.0)), "{text}");
@@ -83,7 +84,7 @@ fn both_sides_are_shown_and_the_loser_can_be_had_back() {
             assert!(theirs["since"].is_u64(), "{json}");
         }
     }
-    // And is asked before that is thrown away.
+    // That node asks for confirmation before it discards the peer's changes.
     let finder = cluster.nodes().into_iter().find(|node| is_stand_alone(&node.status())).expect("one is alone");
     let theirs = if finder.name == "alpha" { "5 MiB written on bravo" } else { "3 MiB written on alpha" };
     let refused = finder.refused(&["invalidate-remote", RESOURCE], 1);
@@ -93,7 +94,7 @@ fn both_sides_are_shown_and_the_loser_can_be_had_back() {
     assert_eq!(before[6 * MIB as usize], 0xbb);
     resolve(&cluster);
     cluster.wait_both("in sync", is_in_sync);
-    // The winner goes on: where it differed, and where it did not.
+    // The winner writes again, both inside and outside the diverged range.
     write(&cluster.a, 4 * MIB, 4, 0xcc);
     cluster.assert_in_sync_and_identical();
     assert_eq!(disk(&cluster.b)[6 * MIB as usize], 0xcc);
@@ -119,13 +120,13 @@ fn both_sides_are_shown_and_the_loser_can_be_had_back() {
     cluster.assert_in_sync_and_identical();
 }
 
-/// One command, on the node that is kept too; bravo is Primary, and not in use.
+/// One command on the surviving node resolves both sides, provided that bravo, although Primary, is not in use.
 #[test]
 fn the_node_that_is_kept_can_say_it_for_both() {
     let net = vec!["cram-hmac-alg sha256", "shared-secret \"between us\""];
     let cluster = diverged(Options { net, ..Options::default() });
     let before = disk(&cluster.b);
-    // In use: it keeps its data, and who asked hears why.
+    // While bravo is in use it keeps its data, and the command reports why.
     let held = Nbd::open(&cluster.b.nbd_socket(), RESOURCE).expect("a Primary serves");
     cluster.b.wait("it is in use", LONG, |status| status.volumes[0].open);
     let refused = cluster.a.refused(&["split-brain", "resolve", "--keep", "alpha", RESOURCE], 11);
@@ -176,7 +177,7 @@ fn a_loser_that_is_killed_in_the_midst_of_the_resync_has_its_image_still() {
     cluster.assert_in_sync_and_identical();
     cluster.b.ok(&["split-brain", "undo", RESOURCE]);
     assert_same(&image(&cluster.b), &before);
-    // In order, too.
+    // The snapshot also survives a graceful restart.
     assert_eq!(cluster.b.stop(), Some(0));
     cluster.b.start();
     cluster.b.up();
@@ -187,7 +188,7 @@ fn a_loser_that_is_killed_in_the_midst_of_the_resync_has_its_image_still() {
 #[test]
 fn what_cannot_be_kept_is_not_discarded() {
     let cluster = diverged(Options::default());
-    // A file in the place of the folder.
+    // Block the snapshot directory with a file.
     fs::write(cluster.b.folder.join("state/snapshots"), "").expect("the folder is ours");
     let before = disk(&cluster.b);
     let refused = cluster.b.shimai(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);

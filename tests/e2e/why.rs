@@ -1,6 +1,7 @@
-//! `shimai why` names the cause of a broken state and a command; doing what it says heals the state.
+//! Checks that `shimai why` names the cause of a broken state, and a command that repairs it.
 //!
-//! A table: each row breaks a healthy pair, finds the explanation, runs its command where it says, and waits for health.
+//! Each table row breaks a healthy pair, finds the explanation, runs its command on the named node, and waits until the
+//! pair is healthy.
 
 use crate::harness::cluster::{is_connected, peer};
 use crate::harness::configuration::RESOURCE;
@@ -9,21 +10,21 @@ use crate::harness::{Cluster, Format, LONG, Node, Options, SHORT, is_full};
 use shimai::control::status::ResourceStatus;
 use shimai::model::state::{ConnectionState, Role};
 
-/// One broken state.
+/// One test case: a broken state and its expected explanation.
 struct Row {
-    /// For messages.
+    /// The name of the case, for failure messages.
     name: &'static str,
     /// Breaks a healthy pair in which alpha is Primary.
     begin: fn(&mut Cluster),
-    /// Where `why` is asked.
+    /// The node on which `why` runs.
     asked: Side,
-    /// Words of the fact it must state.
+    /// Text that the explanation must contain.
     fact: &'static str,
-    /// How the command must begin, without `shimai`.
+    /// The expected start of the suggested command, without `shimai`.
     command: &'static str,
-    /// What an operator does before, because the explanation's note says so.
+    /// Manual steps that the explanation's note requires before the command.
     before: fn(&mut Cluster),
-    /// And after.
+    /// Manual steps after the command.
     after: fn(&mut Cluster),
 }
 
@@ -36,7 +37,7 @@ use Side::{Alpha, Bravo};
 
 fn nothing(_: &mut Cluster) {}
 
-/// What `why` says: facts with their commands and notes.
+/// One entry in the output of `why`: a fact, its command and a note.
 #[derive(Debug)]
 struct Explanation {
     fact: String,
@@ -127,7 +128,7 @@ fn split_brain(cluster: &mut Cluster) {
     cluster.b.wait("the verdict", LONG, |status| peer(status).connection != ConnectionState::WfReportParams);
 }
 
-/// Bravo has a mix of old and new and looks for alpha, which looks for nobody.
+/// Makes bravo Inconsistent and trying to connect, while alpha is StandAlone.
 fn inconsistent_and_looking(cluster: &mut Cluster) {
     leave(&cluster.b);
     cluster.b.ok(&["invalidate", RESOURCE]);
@@ -139,7 +140,7 @@ fn inconsistent_and_looking(cluster: &mut Cluster) {
     }
 }
 
-/// The newer data is on the disk that alpha has let go.
+/// Makes bravo Outdated, with the newer data on alpha's detached disk.
 fn outdated_beside_a_detached_disk(cluster: &mut Cluster) {
     leave(&cluster.b);
     cluster.b.ok(&["outdate", RESOURCE]);
@@ -158,7 +159,7 @@ fn restarted_bravo(cluster: &mut Cluster) {
     cluster.b.start();
 }
 
-/// Gives bravo's disk generations that alpha has never heard of.
+/// Gives bravo's disk generations that are unrelated to alpha's.
 fn unrelated(cluster: &mut Cluster) {
     cluster.b.ok(&["down", RESOURCE]);
     let generations = "1234567890ABCDEE:0000000000000000:1111111111111110:2222222222222220:1:1:0:0:0:0:0";
@@ -176,14 +177,14 @@ fn blank_both(cluster: &mut Cluster) {
     cluster.wait_both("connected", is_connected);
 }
 
-/// What changes with the peer there is no difference to it until the two meet anew.
+/// Edits bravo's configuration and restarts its resource, because a mismatch is detected only on a new connection.
 fn bravo_comes_with(cluster: &mut Cluster, from: &str, to: &str) {
     cluster.b.edit_config(from, to);
     cluster.b.ok(&["down", RESOURCE]);
     cluster.b.up();
 }
 
-/// Both go on looking for each other: what was changed on the one may follow on the other.
+/// Adjusts bravo and forces a reconnect. Both nodes keep retrying, because the other node may get the same change.
 fn adjusted_bravo_meets_anew(cluster: &mut Cluster, from: &str, to: &str) {
     cluster.b.edit_config(from, to);
     cluster.b.ok(&["adjust", RESOURCE]);
@@ -191,7 +192,7 @@ fn adjusted_bravo_meets_anew(cluster: &mut Cluster, from: &str, to: &str) {
     cluster.network.heal();
 }
 
-/// The one that did not find out may look on, or may have given up as well.
+/// Reconnects alpha if it is StandAlone. The node that did not detect the problem may or may not have given up.
 fn connect_alpha_if_alone(cluster: &mut Cluster) {
     if peer(&cluster.a.status()).connection == ConnectionState::StandAlone {
         cluster.a.ok(&["connect", RESOURCE]);
@@ -258,7 +259,7 @@ const ROWS: &[Row] = &[
         asked: Alpha, fact: "Inconsistent on both nodes", command: "primary --force data", before: nothing, after: nothing },
 ];
 
-/// Every second row from `first` on; all of them where there is time.
+/// Runs every second row starting at `first`, or all rows in a long run.
 fn tell_rows(formats: [Format; 2], first: usize) {
     let net = vec!["cram-hmac-alg sha1", "shared-secret \"sesame\""];
     let mut cluster = Cluster::with_primary(Options { formats, net, ..Options::default() });
@@ -298,7 +299,7 @@ fn a_refusal_names_what_helps_and_where() {
     assert!(needed.contains("next: shimai attach data/0\n"), "{needed}");
     cluster.a.ok(&["attach", RESOURCE]);
     cluster.wait_in_sync();
-    // Bravo holds the resync that alpha would have to wait for.
+    // Bravo pauses the resync, so alpha cannot resume it.
     cluster.b.ok(&["pause-sync", RESOURCE]);
     let is_held = |status: &ResourceStatus| peer(status).volumes[0].resync_suspended.peer;
     cluster.a.wait("alpha knows", SHORT, is_held);
@@ -314,7 +315,8 @@ fn a_refusal_names_what_helps_and_where() {
     assert!(apart.contains("next: shimai up data    (on bravo"), "{apart}");
 }
 
-/// Requests wait for data: the disk here went first, so only the peer's has what was acknowledged last.
+/// I/O is suspended for lack of data. Alpha's disk was detached first, so only the peer has the latest acknowledged
+/// writes.
 #[test]
 fn held_requests_are_let_go_by_the_peer_that_has_the_data() {
     let mut cluster = Cluster::new(Options::default());

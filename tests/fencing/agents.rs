@@ -1,4 +1,4 @@
-//! Every agent that is installed can be understood.
+//! Checks that the metadata of every installed fence agent can be parsed.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,11 @@ use shimai::manager::fencing::agents::Agents;
 
 use crate::world::{block_on, find};
 
-/// Talks to people, not to managers.
+/// Interactive agents, which a cluster manager cannot use.
 const SILENT: &[&str] = &["fence_ack_manual"];
 
-/// Whoever cuts a node off a disk or a network must let it in again, and does not end it.
+/// An agent that requires unfencing only cuts a node off from storage or the network, so it must not count as power
+/// fencing.
 #[test]
 fn all_agents_of_the_distribution_say_what_they_can_do() {
     find("fence_ipmilan", "fence-agents");

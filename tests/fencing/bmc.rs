@@ -1,4 +1,4 @@
-//! A BMC: OpenIPMI's `ipmi_sim` on loopback, and a process that lives and dies with its power switch.
+//! A simulated BMC: OpenIPMI's `ipmi_sim` on loopback, whose power switch starts and kills a process.
 
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,13 @@ use tempfile::TempDir;
 
 use crate::world::{find, is_alive, until};
 
-/// Who may switch.
+/// The BMC's user name.
 pub(crate) const USER: &str = "operator";
-/// With which password.
+/// The BMC's password.
 pub(crate) const PASSWORD: &str = "correct-horse";
 
-/// What the BMC calls for its chassis: `get power`, and `set power 0` or `1`. `starts` counts how often the node was begun.
+/// The BMC's chassis control script, for `get power` and `set power 0` or `1`. It adds a line to `starts` at each
+/// power-on.
 const CHASSIS: &str = r#"#!/bin/sh
 cd "$1" || exit 1
 is_on() { [ -s node ] && grep -q '^State:.[^ZX]' "/proc/$(cat node)/status" 2>/dev/null; }
@@ -29,7 +30,7 @@ exit 0
 
 const COMMANDS: &str = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02\nmc_enable 0x20\n";
 
-/// A BMC whose node is on.
+/// A running simulated BMC. Its node starts powered on.
 pub(crate) struct Bmc {
     folder: TempDir,
     port: u16,
@@ -72,7 +73,7 @@ impl Bmc {
         bmc
     }
 
-    /// What Debian's own tool says.
+    /// Runs `ipmitool chassis power ACTION` and returns whether it succeeded.
     fn tool(&self, action: &str) -> bool {
         let mut tool = Command::new(find("ipmitool", "ipmitool"));
         tool.args(["-I", "lanplus", "-C", "3", "-H", "127.0.0.1", "-U", USER, "-P", PASSWORD, "-N", "1", "-R", "1"]);
@@ -89,7 +90,7 @@ impl Bmc {
         self.folder.path().join("password")
     }
 
-    /// The process that stands for the node.
+    /// Returns the PID of the process that represents the node.
     pub(crate) fn node(&self) -> Option<u32> {
         std::fs::read_to_string(self.folder.path().join("node")).ok()?.trim().parse().ok()
     }

@@ -1,4 +1,4 @@
-//! A node is fenced by its BMC, and by others when that fails, lies or hangs.
+//! Tests fencing by BMC, and the fallback to the next level when a device fails, falsely reports success, or hangs.
 
 use shimai::cluster::fencing::report::{Proof, Report};
 use shimai::cluster::fencing::steps::Wish;
@@ -11,7 +11,7 @@ fn a_node_is_powered_off_by_its_bmc_and_on_again() {
     let bmc = Bmc::start();
     let folder = tempfile::tempdir().unwrap();
     let (port, secret) = (bmc.port(), format!("@{}", bmc.secret().display()));
-    // The names that guides of all ages have.
+    // Use the legacy parameter names that many guides have.
     let parameters = [
         ("ipaddr", "127.0.0.1"),
         ("ipport", port.as_str()),

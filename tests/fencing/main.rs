@@ -1,7 +1,7 @@
-//! Fencing with real parts: Debian's fence agents, a BMC that speaks IPMI over the network, a shared disk, a watchdog.
+//! Fencing tests with real components: Debian's fence agents, an IPMI BMC simulator, a shared disk and a watchdog.
 //!
-//! A node is a process here, and its power switch kills it and starts it again. Nothing outside of the test's own processes is
-//! touched, and all of them are ended by their numbers.
+//! A node is a process, which its power switch kills and restarts. The tests touch only their own processes, and kill
+//! them by PID.
 
 mod agents;
 mod bmc;

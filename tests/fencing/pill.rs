@@ -1,4 +1,5 @@
-//! The poison pill between real processes. The victim is this test once more, told by a variable that it is the victim.
+//! Tests the poison pill between real processes. The victim is this test binary, re-executed with an environment
+//! variable.
 
 use std::path::Path;
 use std::process::{Child, Command};
@@ -15,15 +16,15 @@ use shimai::manager::fencing::watcher::{Listener, Watcher};
 use crate::watchdog::SoftDog;
 use crate::world::{START, Survivor, block_on, is_alive, until};
 
-/// Where a victim listens, and the time-out of its watchdog in seconds.
+/// The environment variable with the victim's shared disk. `WATCHDOG` holds its watchdog timeout in seconds.
 const DISK: &str = "SHIMAI_TEST_DISK";
 const WATCHDOG: &str = "SHIMAI_TEST_WATCHDOG";
 
-/// Its exit codes.
+/// The victim's exit code after a reboot request. `SWITCHED_OFF` is for a power-off.
 const REBOOTED: i32 = 41;
 const SWITCHED_OFF: i32 = 42;
 
-/// Lives as n2 until it is told to end.
+/// Runs as node n2 until it receives a poison pill.
 fn live_as_victim(disk: &str) -> ! {
     let seconds = std::env::var(WATCHDOG).unwrap().parse().unwrap();
     let listener =
@@ -84,7 +85,7 @@ fn a_node_that_hangs_is_reset_by_its_watchdog_before_its_silence_is_believed() {
         let mut survivor = Survivor::new(folder.path(), &[("pill", "poison-pill", &parameters)], &[]).await;
         until_listening(&survivor).await;
         kill(Pid::from_raw(process.cast_signed()), Signal::SIGSTOP).unwrap();
-        // Nobody feeds its watchdog from now on.
+        // The frozen victim no longer feeds its watchdog.
         let dog = SoftDog::unfed(process, Duration::from_secs(2));
         survivor.fence(Wish::Reboot);
         survivor.confirmation().await;
@@ -94,7 +95,7 @@ fn a_node_that_hangs_is_reset_by_its_watchdog_before_its_silence_is_believed() {
     until("it is gone", || !is_alive(process));
 }
 
-/// The node beats on the disk.
+/// Waits until the victim's heartbeat is visible on the shared disk.
 async fn until_listening(survivor: &Survivor) {
     for _ in 0..20 {
         let findings = survivor.service.check(&[("n2".to_owned(), Default::default())].into()).await;

@@ -1,5 +1,5 @@
-//! A watchdog with the manners of the kernel's `softdog`, in front of a process instead of a machine: it kills it when it has not been
-//! fed for its time-out, also if the device was closed, unless the last word was `V`.
+//! A watchdog modelled on the kernel's `softdog` that kills a process instead of resetting a machine. It fires when not
+//! fed within its timeout, even after the device is closed, unless the last byte was `V`.
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Read};
@@ -19,16 +19,16 @@ use shimai::manager::fencing::keeper::Keeper;
 
 use crate::world::{LONG, until};
 
-/// The device of a victim, and what it does: `hangs`, `dies` or `ends`.
+/// The environment variable with the victim's watchdog device. `MANNER` holds its behaviour: `hangs`, `dies` or `ends`.
 const DEVICE: &str = "SHIMAI_TEST_WATCHDOG_DEVICE";
 const MANNER: &str = "SHIMAI_TEST_MANNER";
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often it looks.
+/// The watchdog's polling interval.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The dog.
+/// A simulated watchdog, running in a thread, that kills a process on expiry.
 pub(crate) struct SoftDog {
     has_bitten: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -51,14 +51,14 @@ impl SoftDog {
         let bites = Arc::clone(&has_bitten);
         let watch = move || {
             let begun = clock::now();
-            // A watch begins when the device is opened for the first time.
+            // The timer starts when the device is first used.
             let mut fed = food.is_none().then_some(begun);
             let mut is_stopped = false;
             while clock::now().since(begun) < LONG && !(is_stopped && food.is_none()) {
                 clock::pause(LOOK);
                 let mut bytes = [0; 64];
                 match food.as_mut().map(|food| food.read(&mut bytes)) {
-                    // Nobody has it open: not yet, or no more. Only the magic word ends the watch.
+                    // The pipe has no writer, before or after use. Only the magic `V` disarms the watchdog.
                     Some(Ok(0)) if is_stopped => food = None,
                     Some(Ok(count @ 1..)) => (fed, is_stopped) = (Some(clock::now()), bytes[count - 1] == b'V'),
                     Some(Err(error)) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
@@ -78,14 +78,14 @@ impl SoftDog {
         self.has_bitten.load(Ordering::Acquire)
     }
 
-    /// Waits until it has bitten, or was told to go.
+    /// Waits until the watchdog fires or is disarmed, and returns true if it fired.
     fn settle(mut self) -> bool {
         self.thread.take().unwrap().join().unwrap();
         self.has_bitten()
     }
 }
 
-/// Feeds the watchdog for a while, as a daemon does whose main loop says so.
+/// Feeds the watchdog for a while like a healthy daemon, then behaves as `MANNER` says.
 fn live_as_victim(device: &str) {
     let watchdog = Watchdog::open(Path::new(device), TIMEOUT).unwrap();
     let keeper = Keeper::start(watchdog, clock::now() + TIMEOUT).unwrap();
@@ -96,17 +96,17 @@ fn live_as_victim(device: &str) {
     match std::env::var(MANNER).unwrap().as_str() {
         "ends" => keeper.stop().unwrap(),
         "dies" => std::process::exit(1),
-        // The thread that feeds is well. It is the main loop that says nothing any more.
+        // Simulate a hung main loop. The feeder thread keeps running.
         _ => clock::pause(LONG),
     }
 }
 
-/// A victim with that manner; says whether its machine was reset.
+/// Runs a victim with the behaviour `manner`, and returns true if the watchdog killed it.
 fn is_reset(test: &str, manner: &str) -> bool {
     let folder = tempfile::tempdir().unwrap();
     let pipe = folder.path().join("watchdog");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    // Until the dog knows whom to watch, somebody has to hold the other end of the pipe.
+    // Hold the pipe's read end open until the watchdog has the victim's PID.
     let listener = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&pipe).unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
     let mut victim: Child = command.args(["--exact", test]).env(DEVICE, &pipe).env(MANNER, manner).spawn().unwrap();

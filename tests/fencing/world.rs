@@ -1,4 +1,4 @@
-//! The survivor: the service of `manager::fencing` as the manager's main loop uses it, and what it has reported.
+//! Test helpers that drive the `manager::fencing` service like the manager's main loop, and collect its reports.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,20 +16,20 @@ use shimai::manager::fencing::agents::Agents;
 use shimai::manager::fencing::service::Service;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-/// For all that ends by itself on a busy machine.
+/// The timeout for all waits, long enough for a busy machine.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 
-/// The start of the node that is fenced.
+/// The incarnation of the node that is fenced.
 pub(crate) const START: Incarnation = Incarnation { counter: 3, random: 7 };
 
-/// A program from Debian, or a sentence about where it is to be had.
+/// Returns the path of `program`, or panics with the Debian package to install.
 pub(crate) fn find(program: &str, package: &str) -> PathBuf {
     let folders = ["/usr/bin", "/usr/sbin", "/bin", "/sbin"].map(Path::new);
     let found = folders.iter().map(|folder| folder.join(program)).find(|path| path.is_file());
     found.unwrap_or_else(|| panic!("`{program}` is missing; install Debian's package {package}"))
 }
 
-/// Looks until it is so.
+/// Polls until `look` returns true, and panics after `LONG`.
 pub(crate) fn until(what: &str, mut look: impl FnMut() -> bool) {
     let begun = clock::now();
     while !look() {
@@ -38,18 +38,18 @@ pub(crate) fn until(what: &str, mut look: impl FnMut() -> bool) {
     }
 }
 
-/// Runs a test that waits.
+/// Runs a future to completion on a new runtime.
 pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(work)
 }
 
-/// Whether the process runs: a dead one may still be listed.
+/// True if the process exists and is not a zombie.
 pub(crate) fn is_alive(process: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     !status.is_empty() && !status.contains("State:\tZ") && !status.contains("State:\tX")
 }
 
-/// An agent for a test: a script that is told like any other, with `$action` and `$nodename`.
+/// Writes a test fence agent that advertises the actions `offers`, and runs `body` with `$action` and `$nodename` set.
 pub(crate) fn script(folder: &Path, name: &str, offers: &[&str], body: &str) {
     use std::os::unix::fs::PermissionsExt;
     let actions: String = offers.iter().map(|offer| format!("<action name=\"{offer}\"/>")).collect();
@@ -63,17 +63,18 @@ pub(crate) fn script(folder: &Path, name: &str, offers: &[&str], body: &str) {
     std::fs::set_permissions(folder.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// A device: its name, its agent, its parameters.
+/// A fence device as (name, agent, parameters).
 pub(crate) type Parts<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)]);
 
-/// The node n1, which has lost n2.
+/// The fencing service of node n1, which has lost n2.
 pub(crate) struct Survivor {
     pub(crate) service: Service,
     pub(crate) reports: UnboundedReceiver<Report>,
 }
 
 impl Survivor {
-    /// Levels for n2 as `a+b`, one after the other. Agents are Debian's, and those in `folder`.
+    /// Starts the service. Each entry of `levels` is one fencing level for n2, such as `a+b`. Agents come from `folder`
+    /// and /usr/sbin.
     pub(crate) async fn new(folder: &Path, devices: &[Parts<'_>], levels: &[&str]) -> Self {
         let folders = vec![folder.to_owned(), "/usr/sbin".into()];
         let (service, reports) = Service::start(Agents::in_folders("n1", folders));
@@ -123,7 +124,7 @@ impl Survivor {
         }
     }
 
-    /// What people are told.
+    /// Returns the fencing history as shown to operators.
     pub(crate) async fn history(&self) -> String {
         self.service.look(|fencing, now| fencing.history_lines(now)).await.join("\n")
     }

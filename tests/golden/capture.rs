@@ -1,5 +1,5 @@
-//! Captures of the kernel's own replication traffic, as files: `data/wire/` holds conversations of two in-kernel DRBD 8.4.11
-//! nodes (or of one with a test program of an older version). Addresses: 10.99.0.2 and 10.99.0.3 are kernels.
+//! Reads packet captures of kernel DRBD traffic. `data/wire/` holds captures between two DRBD 8.4.11 nodes, or one and
+//! a test program that speaks an older protocol. The kernels are 10.99.0.2 and 10.99.0.3.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use shimai::wire::framing::{Features, PacketReader, Stream};
 use shimai::wire::packet::{ConnectionFeatures, Packet};
 
-/// All of them.
+/// All capture files.
 pub(crate) const FILES: [&str; 21] = [
     "01-handshake-auth-full-sync.pcap",
     "02-thin-full-sync.pcap",
@@ -37,11 +37,11 @@ pub(crate) struct Flow {
     pub(crate) from: (u32, u16),
     pub(crate) to: (u32, u16),
     pub(crate) bytes: Vec<u8>,
-    /// By which frame of the capture how many of the bytes had come.
+    /// For each segment, its frame number and the flow's total bytes so far.
     pub(crate) arrivals: Vec<(usize, usize)>,
 }
 
-/// The flows of a capture in the order of their first byte: classic pcap, Ethernet, IPv4, TCP.
+/// Reassembles the TCP flows of a capture (classic pcap, Ethernet, IPv4), in the order in which they started.
 pub(crate) fn flows(file: &str) -> Vec<Flow> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/wire").join(file);
     let capture = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -59,7 +59,7 @@ pub(crate) fn flows(file: &str) -> Vec<Flow> {
     flows.into_iter().map(|(_, flow)| flow).filter(|flow| !flow.bytes.is_empty()).collect()
 }
 
-/// Each flow carries the sequence number of its first byte.
+/// Adds one frame to its flow. Each flow is paired with the sequence number of its first byte.
 fn add_frame(flows: &mut Vec<(u32, Flow)>, number: usize, frame: &[u8]) {
     let u16_at = |at: usize| u16::from_be_bytes(frame[at..at + 2].try_into().unwrap());
     let u32_at = |at: usize| u32::from_be_bytes(frame[at..at + 4].try_into().unwrap());
@@ -88,7 +88,7 @@ fn add_frame(flows: &mut Vec<(u32, Flow)>, number: usize, frame: &[u8]) {
     flow.arrivals.push((number, flow.bytes.len()));
 }
 
-/// The stream of a flow: what the connecting end says first.
+/// Returns whether a flow belongs to the data or the meta stream, from the first packet of the connecting end.
 pub(crate) fn stream_of(flow: &Flow, flows: &[Flow]) -> Stream {
     let starts = |flow: &Flow, number: [u8; 2]| flow.bytes.get(4..6) == Some(&number[..]);
     let back = flows.iter().find(|other| (other.from, other.to) == (flow.to, flow.from));
@@ -96,7 +96,7 @@ pub(crate) fn stream_of(flow: &Flow, flows: &[Flow]) -> Stream {
     if meta { Stream::Meta } else { Stream::Data }
 }
 
-/// The features packets of all flows decide; within a capture all connections agree alike.
+/// Returns the protocol version and features negotiated in a capture. All its connections negotiate the same.
 pub(crate) fn agreement(flows: &[Flow]) -> (u32, Features) {
     let mut found = Vec::new();
     for flow in flows {

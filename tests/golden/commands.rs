@@ -1,11 +1,11 @@
-//! The command on configurations and idle disks, without a daemon: what it prints, and with what it exits.
+//! Tests the output and exit codes of offline commands on configurations and idle disks.
 
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-/// A folder with a configuration and whatever disks it names.
+/// A temporary directory with a configuration and its disks.
 struct Place(tempfile::TempDir);
 
 impl Place {
@@ -34,7 +34,7 @@ impl Place {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the program is built");
-        // A program that does not read its input may be gone already.
+        // The program may exit without reading its input.
         let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
         child.wait_with_output().expect("it ends")
     }
@@ -50,7 +50,7 @@ impl Place {
         String::from_utf8(output.stdout).expect("text")
     }
 
-    /// What it complains of; it must exit with `code`.
+    /// Runs a command, asserts that it exits with `code`, and returns its standard error.
     #[track_caller]
     fn refused(&self, arguments: &[&str], code: i32) -> String {
         let output = self.run(arguments);
@@ -71,7 +71,7 @@ fn resource(name: &str, minor: u8, meta: &str) -> String {
     )
 }
 
-/// A resource that is read and not served.
+/// Returns a stacked resource, which shimai parses but does not serve.
 fn stacked(lower: &str) -> String {
     format!(
         "resource u {{ stacked-on-top-of {lower} {{ device minor 10; node-id 0; address 10.0.0.1:7710; }}
@@ -127,7 +127,7 @@ fn lint_and_dump_are_about_what_was_asked() {
     let noisy = |name: &str, minor| resource(name, minor, "internal").replace("device", "net { tcp-cork no; } device");
     let place = Place::new(&format!("{}{}{}", noisy("r", 0), noisy("s", 1), stacked("r")));
     assert_eq!(place.ok(&["lint", "s"]).lines().count(), 1);
-    // A stacked resource is a remark, and does not keep the others from theirs.
+    // A stacked resource gets a lint remark, and the other resources still get theirs.
     let all = place.ok(&["lint"]);
     assert!(all.lines().count() == 3 && all.contains("resource u is stacked on r"), "{all}");
     assert!(place.refused(&["dump", "r/7"], 1).contains("whole resources"));
@@ -174,7 +174,7 @@ fn a_dump_is_restored_from_standard_input_and_identifiers_are_set() {
     place.ok(&["create-md", "--format", "v08", "r"]);
     let line = "1234567890ABCDEE:00000000000000B0:0000000000000000:0000000000000000:1:1:0:0:0:0:0";
     assert!(place.ok(&["set-gi", "r", line]).ends_with(&format!("set GI to  {line}\n")));
-    // The peer's node id is 1 on one of the two nodes; v08 does not know node ids.
+    // One node's peer has node id 1, but v08 has no node ids.
     assert_eq!(place.ok(&["get-gi", "r"]), format!("{line}\n"));
     let dump = place.ok(&["dump-md", "r"]);
     place.ok(&["wipe-md", "--force", "r"]);
@@ -190,7 +190,7 @@ fn a_dump_is_restored_from_standard_input_and_identifiers_are_set() {
     assert!(place.refused(&["restore-md", "--force", "r", "text"], 20).contains("text is not a text file"));
 }
 
-/// A dump is read elsewhere than where it was made.
+/// The path must be absolute, because the dump may be read from another directory.
 #[test]
 fn a_template_is_named_from_the_root() {
     let place = Place::new(&resource("r", 0, "internal").replace("device", "template-file sub/common; device"));
@@ -200,7 +200,7 @@ fn a_template_is_named_from_the_root() {
     assert!(place.ok(&["dump"]).contains(&format!("template-file {};", whole.display())));
 }
 
-/// New metadata is no advice where there is some that cannot be read.
+/// The error must not suggest `create-md` when unreadable metadata exists.
 #[test]
 fn metadata_of_a_newer_version_is_not_to_be_replaced() {
     use std::os::unix::fs::FileExt;
@@ -224,7 +224,7 @@ fn resources_share_a_metadata_device() {
     place.refused(&["create-md", "q"], 1);
 }
 
-/// Commands of the cluster have their help in a table of their own; no daemon is asked, and nothing is done.
+/// Cluster commands have their own help table. Help neither contacts the daemon nor runs the command.
 #[test]
 fn commands_of_the_cluster_are_explained_without_a_daemon() {
     let place = Place::new("");
@@ -252,7 +252,7 @@ fn commands_of_the_cluster_are_explained_without_a_daemon() {
     );
 }
 
-/// Nobody answers, and that is what is said, whatever was typed.
+/// Without a daemon, every cluster command reports that shimaid does not answer.
 #[test]
 fn commands_of_the_cluster_need_a_daemon_to_be_done() {
     let place = Place::new("");

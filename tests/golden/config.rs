@@ -17,7 +17,7 @@ fn a_dump_reads_back_as_itself() {
     }
 }
 
-/// The disk, with one file in memory.
+/// A `Files` that reads from disk, except for one file held in memory.
 struct Redirect {
     from: String,
     text: String,

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use shimai::config::{Config, Files, Unreadable};
 
-/// Options the tool reads and does not print: some of its own, what 9 gave up, and what 8.4 drops for other hosts.
+/// Options that drbdadm parses but does not dump: some of its own, those removed in 9, and those that 8.4 drops for
+/// other hosts.
 const IGNORED_OPTIONS: [&str; 6] = [
     "udev-always-use-vnr",
     "cmd-timeout-short",
@@ -14,7 +15,7 @@ const IGNORED_OPTIONS: [&str; 6] = [
     "resync-after",
 ];
 
-/// A node no file names, so that the tool does not look for addresses on this machine.
+/// A node name that no file uses, so that drbdadm does not check this machine's addresses.
 pub(crate) const NODE: &str = "stranger";
 
 pub(crate) struct Disk;
@@ -24,7 +25,7 @@ impl Files for Disk {
         std::fs::read(path).map_err(|error| Unreadable(error.to_string()))
     }
 
-    /// Enough for these tests: a star in the last part.
+    /// Supports only a single `*` in the last path component, which is enough for these tests.
     fn glob(&self, pattern: &str) -> Vec<String> {
         let (folder, name) = pattern.rsplit_once('/').expect("the tests give whole paths");
         let Some((before, after)) = name.split_once('*') else {
@@ -47,7 +48,7 @@ pub(crate) fn data() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/config")
 }
 
-/// The files of a folder, each with the version of the driver the tool shall believe in.
+/// Returns the sample files of `kind`, each with the DRBD version that drbdadm should assume.
 pub(crate) fn files(kind: &str) -> Vec<(PathBuf, &'static str)> {
     let mut found = Vec::new();
     for (generation, version) in [("8", "8.4.11"), ("9", "9.2.0")] {
@@ -68,7 +69,7 @@ pub(crate) fn load(path: &Path) -> Result<Config, String> {
     })
 }
 
-/// The words of a dump, one statement or brace a line; without comments, and without node ids unless `with_ids`.
+/// Normalizes a dump to one statement or brace per line, without comments, and without node ids unless `with_ids`.
 pub(crate) fn words(dump: &str, with_ids: bool) -> Vec<String> {
     let lines = dump.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let says_something = |words: &Vec<&str>| {
@@ -78,7 +79,7 @@ pub(crate) fn words(dump: &str, with_ids: bool) -> Vec<String> {
         })
     };
     let kept: Vec<String> = lines.filter(says_something).map(|words| words.join(" ")).collect();
-    // A section whose only lines are ignored is no section.
+    // Drop sections that contain only ignored lines.
     let mut statements: Vec<String> = Vec::new();
     for line in kept {
         let is_empty = |last: &String| ["startup {", "global {", "disk {"].contains(&last.as_str());

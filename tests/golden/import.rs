@@ -1,4 +1,4 @@
-//! `shimai import` on the snippets of guides, in `data/guides`.
+//! Tests `shimai import` on the guide excerpts in `data/guides`.
 
 use shimai::cluster::configuration::Configuration;
 use shimai::cluster::{cib, words};
@@ -7,7 +7,8 @@ use std::process::Command;
 
 const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/data/guides");
 
-/// Exit code, remarks, and the cluster's configuration if one was written. `own` is the text of one more file.
+/// Runs `shimai import` with the arguments `line` and an extra file containing `own`. Returns the exit code, the
+/// remarks, and the cluster configuration if one was written.
 fn import(line: &str, own: &str) -> (i32, String, Option<String>) {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("own"), own).unwrap();
@@ -18,7 +19,7 @@ fn import(line: &str, own: &str) -> (i32, String, Option<String>) {
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap(), written)
 }
 
-/// The guide calls the resource `data` in one chapter and `webdata` in the other.
+/// Returns the guide's resource file, renamed to `webdata` as in its other chapter.
 fn resource() -> String {
     fs::read_to_string(format!("{GUIDES}/data.res")).unwrap().replace("resource data", "resource webdata")
 }
@@ -52,7 +53,7 @@ fn every_hazard_of_the_guides_is_named_by_its_code() {
         let page = include_str!("../../docs/guide/troubleshooting.md");
         assert!(page.contains(&format!("\n| `{code}` | ")), "{code} is not documented");
         let (_, said) = remarks.split_once(&format!("{code}: ")).unwrap_or_else(|| panic!("{code}:\n{remarks}"));
-        // A command stands on a line of its own, indented.
+        // A suggested command is on its own indented line.
         let said = said.replace("\n  ", " ");
         assert!(said.lines().next().unwrap().contains(fix), "{code} lacks {fix:?}:\n{remarks}");
     }

@@ -1,4 +1,4 @@
-//! Exact bytes and texts: images written by the real drbdmeta, captures of the kernel's wire, configurations.
+//! Golden tests against exact bytes and texts: drbdmeta images, kernel packet captures, and configurations.
 
 mod capture;
 mod commands;

@@ -1,7 +1,7 @@
-//! Metadata against images and texts made by drbdmeta (see `data/metadata/images.json`).
+//! Compares metadata handling with images and dumps made by drbdmeta (see `data/metadata/images.json`).
 //!
-//! An image is the piece of a device that holds the metadata. The texts have lost their header; comments are ignored
-//! everywhere. `tests/drbd_utils` runs the tool itself.
+//! An image is the part of a device that holds the metadata. The dumps have no header, and comments are ignored.
+//! `tests/drbd_utils` runs drbdmeta itself.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -77,7 +77,7 @@ impl Image {
         Self { row, bytes, superblock, layout }
     }
 
-    /// A piece of the image, by its place on the device.
+    /// Returns `length` bytes of the image at a device offset.
     fn piece(&self, device_offset: u64, length: usize) -> &[u8] {
         let start = (device_offset - self.row.blob_device_offset) as usize;
         &self.bytes[start..start + length]
@@ -190,11 +190,11 @@ fn every_dump_is_the_tools_text() {
     for image in images() {
         let Some(mut expected) = text(&format!("{}.dump.txt", image.row.name)) else { continue };
         if image.layout.format == Format::V08 {
-            // The tool that made these texts prints zero whatever is on disk.
+            // The drbdmeta that made these dumps always prints zero here.
             let flags = format!("flags 0x{:08X};", image.superblock.flags.0);
             expected = expected.replace("flags 0x00000000;", &flags);
         }
-        // Newer tools print it always, older ones cannot read it; ours is a comment.
+        // Newer drbdmeta always prints `members` and older ones cannot parse it, so shimai prints it as a comment.
         let expected: String =
             expected.lines().filter(|line| !line.starts_with("members ")).map(|line| format!("{line}\n")).collect();
         assert_eq!(without_comments(&image.print()), without_comments(&expected), "{}", image.row.name);
@@ -209,7 +209,7 @@ fn a_dump_restores_to_the_bytes_it_was_made_from() {
         let Some(text) = text(&format!("{}.dump.txt", image.row.name)) else { continue };
         let parsed = dump::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", image.row.name));
         let mut superblock = parsed.superblock_for(&image.layout);
-        // What a text does not hold: the slots in use, and v08's flags.
+        // A dump lacks the number of activity log slots and the v08 flags.
         superblock.al_nr_extents = image.superblock.al_nr_extents;
         superblock.flags = image.superblock.flags;
         assert_eq!(superblock, image.superblock, "{}", image.row.name);
@@ -271,7 +271,7 @@ fn the_hot_extents_of_the_images_are_known() {
     }
 }
 
-/// The image on a sparse file of the size of its device.
+/// Writes the image to a sparse file of its device's size.
 fn unpacked(image: &Image) -> (tempfile::TempDir, MetadataPlace) {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("device");
@@ -282,7 +282,7 @@ fn unpacked(image: &Image) -> (tempfile::TempDir, MetadataPlace) {
     (directory, MetadataPlace { path, placement: image.layout.placement })
 }
 
-/// What the file holds where the image was.
+/// Reads the image's range back from the file.
 fn packed(place: &MetadataPlace, image: &Image) -> Vec<u8> {
     let mut file = fs::File::open(&place.path).expect("the file");
     file.seek(SeekFrom::Start(image.row.blob_device_offset)).expect("a place in the file");
@@ -302,7 +302,8 @@ fn v08_becomes_v09_as_the_tool_converts_it() {
     assert!(bytes == before.bytes, "nothing was changed");
     offline::create_md(&place, &new).expect("a conversion");
     assert!(packed(&place, &after) == after.bytes);
-    // The way back has all but the bitmap's generation and the largest request, which v09 was not given.
+    // Converting back restores everything except the bitmap UUID and the peer's maximum request size, which the v09
+    // conversion dropped.
     let back = NewMetadata { force: true, ..NewMetadata::plain(Format::V08, 1) };
     offline::create_md(&place, &back).expect("a conversion");
     let mut expected = before.superblock.clone();
@@ -325,7 +326,7 @@ fn metadata_with_several_slots_is_not_made_v08() {
     assert!(packed(&place, &image) == image.bytes);
 }
 
-/// A Primary whose log is lost is no clean disk, whatever its flag says: the tool refuses these, too.
+/// A Primary with an unusable activity log is not clean, whatever its flag says. drbdmeta refuses these too.
 #[test]
 fn a_clean_disk_with_an_unusable_log_is_refused() {
     for name in ["15-v09-fields-3peers", "21-v09-converted-from-v08"] {
@@ -338,7 +339,7 @@ fn a_clean_disk_with_an_unusable_log_is_refused() {
     }
 }
 
-/// The log of a Primary counts even if a flag says that it has been applied.
+/// A Primary's activity log is applied even if the clean flag is set.
 #[test]
 fn the_log_of_a_disk_that_is_called_clean_is_applied() {
     let (mut before, after) = (image("03-v08-crashed-primary-before"), image("03-v08-crashed-primary-after"));
@@ -356,7 +357,7 @@ fn the_log_of_a_disk_that_is_called_clean_is_applied() {
     assert_eq!(offline::apply_al_md(&place).expect("an empty log"), offline::Said::default());
 }
 
-/// A bit for 64 KiB stays one: a text that says so gives the same disk again.
+/// A bitmap with 64 KiB per bit keeps that granularity through dump and restore.
 #[test]
 fn a_coarse_bitmap_is_restored_as_one() {
     let image = image("20-v09-bitmap-64k");
@@ -382,7 +383,7 @@ fn a_text_that_nobody_could_read_again_is_not_restored() {
     assert!(said.remarks.contains("cut from 130993 to 130992 sectors"), "{}", said.remarks);
 }
 
-/// v08 keeps what is between it and its peer in one place, whatever node id the peer has.
+/// v08 has one set of peer fields, regardless of the peer's node id.
 #[test]
 fn the_identifiers_of_v08_do_not_depend_on_the_peers_node_id() {
     let (_directory, place) = unpacked(&image("02-v08-fields"));

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use shimai::config::options::{self, Generation, OptionSpec, Section};
 
-/// The table stands between these lines.
+/// The marker before the generated table. `END` follows it.
 const BEGIN: &str = "<!-- written from src/config/options.rs -->\n";
 const END: &str = "<!-- end -->\n";
 

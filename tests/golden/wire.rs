@@ -1,7 +1,7 @@
-//! Captures of the kernel's own replication traffic: every packet is understood, and written back byte for byte.
+//! Checks that every packet in the captures of kernel DRBD traffic decodes and re-encodes byte for byte.
 //!
-//! `data/wire/` holds conversations of two in-kernel DRBD 8.4.11 nodes (or of one with a test program of an older version).
-//! Addresses: 10.99.0.2 and 10.99.0.3 are kernels.
+//! `data/wire/` holds captures between two DRBD 8.4.11 nodes, or one and a test program that speaks an older protocol.
+//! The kernels are 10.99.0.2 and 10.99.0.3.
 
 use crate::capture::{FILES, Flow, agreement, flows, stream_of};
 use bytes::{Bytes, BytesMut};
@@ -14,7 +14,7 @@ use shimai::wire::command::Command;
 use shimai::wire::framing::{Features, PacketReader, Stream};
 use shimai::wire::packet::{BlockId, DataFlags, Packet, UuidFlags};
 
-/// A packet with who sent it: the last number of the sender's address.
+/// A decoded packet. `sender` is the last octet of the sender's address.
 struct Seen {
     sender: u8,
     stream: Stream,
@@ -25,7 +25,7 @@ struct Seen {
 struct Capture {
     version: u32,
     features: Features,
-    /// Flow after flow.
+    /// All packets, grouped by flow.
     seen: Vec<Seen>,
 }
 
@@ -39,7 +39,7 @@ impl Capture {
     }
 }
 
-/// Small and reproducible: chunk lengths.
+/// A small deterministic generator of chunk lengths.
 struct Chunks(u64);
 
 impl Chunks {
@@ -54,7 +54,7 @@ fn read(file: &str) -> Capture {
     read_in_chunks(file, &mut Chunks(1))
 }
 
-/// Decodes every flow in chunks, and checks that each packet is written back as it was.
+/// Decodes every flow in random chunks, and checks that each packet re-encodes to the same bytes.
 fn read_in_chunks(file: &str, chunks: &mut Chunks) -> Capture {
     let flows = flows(file);
     let (version, features) = agreement(&flows);
@@ -68,7 +68,8 @@ fn read_in_chunks(file: &str, chunks: &mut Chunks) -> Capture {
             drain(&mut reader, flow, &mut written, &mut capture);
         }
         if reader.buffered() > 0 {
-            // The accepting end's half of a meta stream has nothing before the agreement: the reader has held it back.
+            // The accepting end of a meta stream sends no handshake packet, so the reader buffered everything until
+            // `agree`.
             assert_eq!((reader.stream(), reader.buffered()), (Stream::Meta, flow.bytes.len()));
             reader.agree(version, features);
             drain(&mut reader, flow, &mut written, &mut capture);
@@ -95,7 +96,7 @@ fn drain(reader: &mut PacketReader, flow: &Flow, written: &mut BytesMut, capture
     }
 }
 
-/// Appends the packet to `written`, which must then be the beginning of `flow`, except for pads.
+/// Appends the encoded packet to `written`, and asserts that it matches `flow` at that position, except for padding.
 fn check_bytes(
     packet: &Packet,
     version: u32,
@@ -117,7 +118,7 @@ fn check_bytes(
     assert!(ours == theirs, "{packet:?}\nours   {ours:02x?}\ntheirs {theirs:02x?}");
 }
 
-/// Fields that the kernel does not clear.
+/// Returns the padding bytes of a packet that the kernel leaves uninitialized.
 fn pads(packet: &Packet) -> Option<std::ops::Range<usize>> {
     match packet {
         Packet::Barrier(_) => Some(4..8),
@@ -132,7 +133,7 @@ fn pads(packet: &Packet) -> Option<std::ops::Range<usize>> {
     }
 }
 
-/// A bitmap in the simplest form.
+/// A minimal bitmap implementation for these tests.
 struct Bitmap {
     bits: u64,
     words: Vec<u64>,
@@ -186,7 +187,7 @@ impl WordSource for Bitmap {
     }
 }
 
-/// The one bitmap that a node sent, and its packets.
+/// Decodes the single bitmap that `sender` sent, and returns it with its packets.
 fn bitmap(capture: &Capture, sender: u8, bits: u64) -> (Bitmap, Vec<Packet>) {
     let is_piece = |packet: &&Packet| matches!(packet, Packet::Bitmap(_) | Packet::CompressedBitmap(_));
     let packets: Vec<Packet> = capture.from(sender).filter(is_piece).cloned().collect();
@@ -199,7 +200,7 @@ fn bitmap(capture: &Capture, sender: u8, bits: u64) -> (Bitmap, Vec<Packet>) {
     (bitmap, packets)
 }
 
-/// What we would send for that bitmap.
+/// Returns the packets that shimai sends for `bitmap`.
 fn sent(bitmap: &Bitmap, version: u32, use_rle: bool) -> Vec<Packet> {
     let mut sender = BitmapSender::new(bitmap.bits, version, use_rle);
     std::iter::from_fn(|| sender.next(bitmap)).collect()
@@ -216,7 +217,7 @@ fn every_captured_packet_is_read_in_any_chunks_and_written_back_alike() {
             _ => 101,
         };
         assert_eq!(capture.version, expected, "{file}");
-        // All that a kernel has; what is ours alone it never agrees to.
+        // These are all of the kernel's features. It never agrees to shimai's extensions.
         assert_eq!(capture.features, Features(0xf), "{file}");
         for seen in &capture.seen {
             let command = seen.packet.command(capture.version).unwrap();

@@ -1,16 +1,16 @@
-//! NBD clients that others wrote: libnbd's, QEMU's, fio.
+//! Wrappers for third-party NBD clients: libnbd's tools, QEMU and fio.
 
 use super::tools::{output, run, tool};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Output;
 
-/// What `nbdinfo` finds out about an export.
+/// Returns the JSON description of an export from `nbdinfo`.
 pub(crate) fn nbdinfo(uri: &str) -> Value {
     nbdinfo_all(&["--json", uri])["exports"][0].take()
 }
 
-/// All that `nbdinfo` prints.
+/// Runs `nbdinfo` and parses its whole output as JSON.
 pub(crate) fn nbdinfo_all(arguments: &[&str]) -> Value {
     let text = run(tool("nbdinfo").args(arguments));
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("nbdinfo printed {text:?}: {error}"))
@@ -21,7 +21,7 @@ pub(crate) fn nbdcopy(from: &str, to: &str) {
     run(tool("nbdcopy").args(["--flush", "--allocated", from, to]));
 }
 
-/// Runs commands of `qemu-io` on a volume; what it printed.
+/// Runs `qemu-io` commands on a volume, asserts success, and returns the output.
 pub(crate) fn qemu_io(target: &str, commands: &[&str]) -> String {
     let mut command = tool("qemu-io");
     command.args(["-f", "raw"]);
@@ -33,16 +33,16 @@ pub(crate) fn qemu_io(target: &str, commands: &[&str]) -> String {
     text
 }
 
-/// As [`qemu_io`], whatever comes of it.
+/// Like [`qemu_io`] with one command, but does not assert success.
 pub(crate) fn try_qemu_io(target: &str, line: &str) -> Output {
     output(tool("qemu-io").args(["-f", "raw", "-c", line, target]))
 }
 
-/// Writes with `fio` at random, in random sizes, and reads back what it wrote: `jobs` clients with parts of their own, once
-/// each or, where there are seconds, again and again for so long.
+/// Runs `jobs` fio clients that write random sizes at random offsets in their own ranges, and verify them. Each makes
+/// one pass, or repeats for `seconds` if given.
 ///
 /// # Panics
-/// When it finds something else than it wrote, and when it has not read back at least what one pass writes.
+/// If verification fails, or if less than one pass was verified.
 pub(crate) fn fio_verify(uri: &str, folder: &Path, jobs: u64, bytes_each: u64, seconds: Option<u32>) {
     let mut command = tool("fio");
     command.current_dir(folder).args(["--name=verify", "--ioengine=nbd", "--rw=randwrite", "--iodepth=16"]);
@@ -54,7 +54,7 @@ pub(crate) fn fio_verify(uri: &str, folder: &Path, jobs: u64, bytes_each: u64, s
         command.arg("--time_based").arg(format!("--runtime={seconds}"));
     }
     let text = run(&mut command);
-    // Warnings come first.
+    // Warnings precede the JSON.
     let report = text.find('{').and_then(|begin| serde_json::from_str::<Value>(&text[begin..]).ok());
     let report = report.unwrap_or_else(|| panic!("fio printed no JSON: {text}"));
     let found = report["jobs"].as_array().map_or(&[][..], Vec::as_slice);

@@ -1,4 +1,4 @@
-//! The pair: made, brought up, compared, taken away.
+//! A test pair: setup, startup, disk comparison and cleanup.
 
 use super::configuration::{Files, MetaDisk, NODES, Options, RESOURCE};
 use super::disks::{first_difference, make_sparse};
@@ -14,18 +14,18 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// Two nodes and the wire between them.
+/// A test pair: two nodes and the network between them.
 pub(crate) struct Cluster {
     pub(crate) a: Node,
     pub(crate) b: Node,
     pub(crate) network: Network,
     pub(crate) options: Options,
-    /// Last, so that the files go after those who use them.
+    /// Declared last, so that the files are removed after the daemons have stopped.
     folder: TempDir,
 }
 
 impl Cluster {
-    /// Files, namespaces and configuration; nothing runs, no metadata.
+    /// Creates the files, namespaces and configuration, without metadata or running daemons.
     pub(crate) fn new(options: Options) -> Self {
         assert_root();
         let network = Network::new();
@@ -46,12 +46,12 @@ impl Cluster {
         Self { a, b, network, options, folder }
     }
 
-    /// As `new`, and both nodes are connected, Secondary and UpToDate without a first resync.
+    /// Returns a running pair that is connected, Secondary and UpToDate. The initial resync is skipped.
     pub(crate) fn ready(options: Options) -> Self {
         Self::new(options).made_ready()
     }
 
-    /// Made with `new`, and now as by `ready`.
+    /// Brings a pair from `new` to the state of `ready`.
     pub(crate) fn made_ready(mut self) -> Self {
         self.create_md();
         self.start();
@@ -64,14 +64,14 @@ impl Cluster {
         self
     }
 
-    /// As `ready`, with alpha promoted.
+    /// Like `ready`, with alpha promoted.
     pub(crate) fn with_primary(options: Options) -> Self {
         let cluster = Self::ready(options);
         cluster.a.ok(&["primary", RESOURCE]);
         cluster
     }
 
-    /// A folder for the test's own files.
+    /// Returns a directory for the test's own files.
     pub(crate) fn scratch(&self) -> &Path {
         self.folder.path()
     }
@@ -88,7 +88,7 @@ impl Cluster {
         }
     }
 
-    /// KiB that a dead node's disks name as possibly different: bitmap and activity log, as the real drbdmeta reads them.
+    /// Returns the KiB that a dead node's bitmaps and activity logs mark as possibly different, as drbdmeta reads them.
     pub(crate) fn named_kib(&self, dead: &Node) -> u64 {
         dead.wait_until_buried();
         let copy = self.scratch().join("copy.img");
@@ -108,14 +108,14 @@ impl Cluster {
         }
     }
 
-    /// Waits until both see `holds`.
+    /// Waits until `holds` is true for the status of both nodes.
     pub(crate) fn wait_both(&self, what: &str, holds: impl Fn(&ResourceStatus) -> bool) {
         for node in self.nodes() {
             node.wait(what, LONG, &holds);
         }
     }
 
-    /// Waits until both are connected, UpToDate, and nothing is under way.
+    /// Waits until both nodes are connected and UpToDate, with no I/O in flight.
     pub(crate) fn wait_in_sync(&self) {
         self.wait_both("in sync and quiet", |status| is_in_sync(status) && is_quiet(status));
     }
@@ -134,14 +134,14 @@ impl Cluster {
         }
     }
 
-    /// Waits for rest and compares.
+    /// Waits until the pair is in sync and idle, then asserts that the disks are identical.
     pub(crate) fn assert_in_sync_and_identical(&self) {
         self.wait_in_sync();
         self.assert_identical();
     }
 
-    /// Waits until the disks' own bitmaps, too, say that nothing differs; bits are written back within seconds, and a crash
-    /// before that has them resynced once more.
+    /// Waits until the on-disk bitmaps are clear too. Cleared bits are written back within seconds, and an earlier
+    /// crash would resync those blocks again.
     pub(crate) fn wait_written_back(&self) {
         for node in self.nodes() {
             until(&format!("{}: the bitmap is written back", node.name), SHORT, || {
@@ -153,13 +153,13 @@ impl Cluster {
         }
     }
 
-    /// Packets are lost until `heal`; returns when `survivor` has noticed.
+    /// Drops all packets until `heal`, and waits until `survivor` has disconnected.
     pub(crate) fn cut(&self, survivor: &Node) {
         self.network.cut();
         survivor.wait("the loss of the peer is noticed", LONG, |status| !is_connected(status));
     }
 
-    /// The one that is not `node`.
+    /// Returns the peer of `node`.
     pub(crate) fn other(&self, node: &Node) -> &Node {
         if node.name == self.a.name { &self.b } else { &self.a }
     }
@@ -192,32 +192,32 @@ fn places(files: &[Files], options: &Options, side: usize) -> (Vec<PathBuf>, Vec
     (files.iter().map(|files| files.disk.clone()).collect(), files.iter().map(place).collect())
 }
 
-/// The one peer.
+/// Returns the status of the only peer.
 pub(crate) fn peer(status: &ResourceStatus) -> &PeerStatus {
     status.peers.first().expect("a pair has a peer")
 }
 
-/// What the node knows to differ on its peer.
+/// Returns the KiB that `node` has marked out of sync, over all volumes.
 pub(crate) fn out_of_sync_kib(node: &Node) -> u64 {
     peer(&node.status()).volumes.iter().map(|volume| volume.out_of_sync_kib).sum()
 }
 
-/// What resyncs have moved to and from the node, and what was mirrored, since it was started.
+/// Returns the KiB that `node` has sent and received since it started, for both resync and replication.
 pub(crate) fn moved_kib(node: &Node) -> u64 {
     peer(&node.status()).volumes.iter().map(|volume| volume.received_kib + volume.sent_kib).sum()
 }
 
-/// Whether the peer is there with all volumes, also while a resync runs.
+/// True if the peer is connected, including during a resync.
 pub(crate) fn is_connected(status: &ResourceStatus) -> bool {
     status.peers.iter().all(|peer| peer.connection >= ConnectionState::Connected && peer.role != Role::Unknown)
 }
 
-/// Whether the connection was given up.
+/// True if the connection state is StandAlone.
 pub(crate) fn is_stand_alone(status: &ResourceStatus) -> bool {
     status.peers.iter().all(|peer| peer.connection == ConnectionState::StandAlone)
 }
 
-/// Whether all disks, here and there, are UpToDate and no resync runs.
+/// True if all local and peer disks are UpToDate and no resync is running.
 pub(crate) fn is_in_sync(status: &ResourceStatus) -> bool {
     let disks = status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate);
     let mut peer_volumes = status.peers.iter().flat_map(|peer| &peer.volumes);
@@ -226,7 +226,7 @@ pub(crate) fn is_in_sync(status: &ResourceStatus) -> bool {
         && peer_volumes.all(|volume| volume.peer_disk == DiskState::UpToDate && volume.out_of_sync_kib == 0)
 }
 
-/// Whether no request is under way.
+/// True if no request is in flight.
 pub(crate) fn is_quiet(status: &ResourceStatus) -> bool {
     status.volumes.iter().all(|volume| volume.upper_pending == 0 && volume.lower_pending == 0)
         && status.peers.iter().all(|peer| peer.ap_in_flight == 0)
@@ -238,7 +238,7 @@ pub(crate) fn wait_disk(node: &Node, state: DiskState) -> ResourceStatus {
     node.wait(&format!("disk {state}"), SHORT, |status| status.volumes.iter().all(|volume| volume.disk == state))
 }
 
-/// Other users' programs (PostgreSQL's) work in the folder too.
+/// Returns directory permissions that admit other users, which PostgreSQL needs.
 fn open_to_all() -> fs::Permissions {
     fs::Permissions::from_mode(0o755)
 }

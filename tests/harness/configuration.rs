@@ -1,4 +1,4 @@
-//! The configuration files of a pair, in the spelling of DRBD 8.4 or 9.
+//! Generates the configuration of a test pair, in DRBD 8.4 or 9 syntax.
 
 use super::network::address;
 use std::fmt::Write;
@@ -21,14 +21,14 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// An old pair.
+    /// Both nodes use v08.
     pub(crate) const BOTH_V08: [Self; 2] = [Self::V08; 2];
-    /// What new disks get.
+    /// Both nodes use v09, the default for new disks.
     pub(crate) const BOTH_V09: [Self; 2] = [Self::V09; 2];
-    /// A pair of which one node was made anew.
+    /// Alpha uses v08 and bravo v09, as after one node is reinstalled.
     pub(crate) const MIXED: [Self; 2] = [Self::V08, Self::V09];
 
-    /// As drbdmeta spells it.
+    /// Returns the format's name as drbdmeta spells it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::V08 => "v08",
@@ -37,7 +37,7 @@ impl Format {
     }
 }
 
-/// Where the metadata lies.
+/// The placement of the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MetaDisk {
     /// At the end of the backing file.
@@ -48,11 +48,11 @@ pub(crate) enum MetaDisk {
     Indexed,
 }
 
-/// The slot of indexed metadata; not the first, so that an offset is in the game.
+/// The slot of indexed metadata. It is not 0, so that the offset is tested.
 pub(crate) const INDEX: u32 = 1;
 
 impl MetaDisk {
-    /// As drbdmeta spells it.
+    /// Returns the placement as drbdmeta spells it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Internal => "internal",
@@ -61,7 +61,7 @@ impl MetaDisk {
         }
     }
 
-    /// Size of the file it needs; every slot of an indexed one has 128 MiB.
+    /// Returns the size of the metadata file. Each indexed slot has 128 MiB.
     pub(crate) fn file_bytes(self) -> u64 {
         match self {
             Self::Internal => 0,
@@ -83,11 +83,11 @@ impl MetaDisk {
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
     pub(crate) disk: PathBuf,
-    /// The same, if the metadata is internal.
+    /// The metadata file. It equals `disk` for internal metadata.
     pub(crate) metadata: PathBuf,
 }
 
-/// Spelling of the configuration.
+/// The syntax of the configuration: DRBD 8.4 or 9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Style {
     /// `device`, `disk`, `address` and `meta-disk` in each host.
@@ -96,13 +96,13 @@ pub(crate) enum Style {
     Nine,
 }
 
-/// What a test wants to be unlike the usual.
+/// The settings of a test pair.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) protocol: char,
     pub(crate) volumes: u16,
     pub(crate) disk_mib: u64,
-    /// Of alpha's and of bravo's metadata.
+    /// The metadata formats of alpha and bravo.
     pub(crate) formats: [Format; 2],
     pub(crate) meta_disk: MetaDisk,
     pub(crate) style: Style,
@@ -112,7 +112,7 @@ pub(crate) struct Options {
     pub(crate) disk: Vec<&'static str>,
     /// Statements for `handlers`.
     pub(crate) handlers: Vec<&'static str>,
-    /// Without the timeouts and rates that make tests short.
+    /// If true, omit the short timeouts and high rates that speed up tests.
     pub(crate) is_plain: bool,
 }
 
@@ -133,13 +133,14 @@ impl Default for Options {
     }
 }
 
-/// A dead peer is noticed within four seconds and looked for every two. One whose disk stalls is not given up for a minute.
+/// Short network timeouts: a dead peer is detected within four seconds, and reconnects are tried every two. A peer with
+/// a stalled disk is kept for a minute.
 const QUICK_NET: &[&str] = &["timeout 15", "ping-int 2", "connect-int 2", "ping-timeout 10", "ko-count 40"];
-/// The resync begins at full speed.
+/// Disk options that make a resync start at full speed.
 const QUICK_DISK: &[&str] = &["c-plan-ahead 0", "resync-rate 400M"];
 
 impl Options {
-    /// The text for both nodes; `files` are each node's, by volume.
+    /// Returns the configuration text for both nodes. `files` lists each node's files by volume.
     pub(crate) fn text(&self, files: &[Vec<Files>; 2]) -> String {
         let protocol = format!("protocol {}", self.protocol);
         let mut net = vec![protocol.as_str()];
@@ -196,7 +197,7 @@ impl Options {
     }
 }
 
-/// Whether the test sets the option itself.
+/// True if `by` sets the same option as `statement`.
 fn is_overridden(statement: &str, by: &[&str]) -> bool {
     let name = |statement: &str| statement.split(' ').next().map(str::to_owned);
     by.iter().any(|other| name(other) == name(statement))

@@ -1,4 +1,4 @@
-//! Backing files: made sparse, compared byte by byte outside the product.
+//! Helpers that create backing files and compare them byte by byte, independently of shimai.
 
 use super::tools::{run, tool};
 use super::wait::{SHORT, pause};
@@ -17,11 +17,11 @@ pub(crate) fn make_sparse(path: &Path, bytes: u64) {
     file.set_len(bytes).expect("a sparse file can have any size");
 }
 
-/// Waits until nobody has the file locked, at most for a while.
+/// Waits up to `SHORT` until the file is not locked.
 ///
-/// The kernel takes the ring of a killed daemon apart after the process is gone, and closes the ring's files one after
-/// another with those of all other processes. A file that was deleted meanwhile gives its space back there, which on a
-/// slow disk holds up everybody's locks and ports for seconds. So files are deleted only when they are free.
+/// The kernel tears down a killed daemon's io_uring after the process is gone, and closes its files in one queue with
+/// those of all other processes. If a file was deleted meanwhile, freeing its space there delays every process's locks
+/// and ports for seconds on a slow disk. So delete files only once they are unlocked.
 pub(crate) fn wait_until_free(path: &Path) {
     let begin = Instant::now();
     while begin.elapsed() < SHORT {
@@ -33,11 +33,11 @@ pub(crate) fn wait_until_free(path: &Path) {
     }
 }
 
-/// A block device over a file.
+/// A loop device over a file, detached on drop.
 pub(crate) struct LoopDevice(String);
 
 impl LoopDevice {
-    /// With sectors of this size.
+    /// Attaches `file` as a loop device with the given sector size.
     pub(crate) fn attach(file: &Path, sector_bytes: u32) -> Self {
         let mut command = tool("losetup");
         command.args(["--find", "--show", "--sector-size", &sector_bytes.to_string()]).arg(file);
@@ -51,12 +51,12 @@ impl LoopDevice {
 
 impl Drop for LoopDevice {
     fn drop(&mut self) {
-        // A device that is still open goes when it is closed.
+        // A device that is still open is detached when it is closed.
         let _ = tool("losetup").args(["--detach", &self.0]).status();
     }
 }
 
-/// A folder in memory, whose files can neither be punched nor opened past the page cache.
+/// A mounted ramfs, which supports neither hole punching nor `O_DIRECT`.
 pub(crate) struct RamFolder(PathBuf);
 
 impl RamFolder {
@@ -73,12 +73,12 @@ impl RamFolder {
 
 impl Drop for RamFolder {
     fn drop(&mut self) {
-        // It goes with the last who has it open.
+        // A lazy unmount completes when the last open file is closed.
         let _ = tool("umount").arg("--lazy").arg(&self.0).status();
     }
 }
 
-/// Where two files first differ within the first `bytes`, with the bytes there; `None` if nowhere.
+/// Describes the first difference in the first `bytes` of two files, or returns `None` if they are equal.
 pub(crate) fn first_difference(a: &Path, b: &Path, bytes: u64) -> Option<String> {
     let files = [a, b].map(|path| File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display())));
     let mut blocks = [vec![0; STEP], vec![0; STEP]];
@@ -109,7 +109,7 @@ fn difference(left: &[u8], right: &[u8], offset: u64, at: usize) -> String {
     )
 }
 
-/// Bytes of a file.
+/// Reads `bytes` bytes of a file at `offset`.
 pub(crate) fn read_at(path: &Path, offset: u64, bytes: usize) -> Vec<u8> {
     let mut block = vec![0; bytes];
     let file = File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));

@@ -1,4 +1,4 @@
-//! The real drbdmeta, the judge of what is on a node's disks.
+//! Runs the real drbdmeta, as an independent check of a node's metadata.
 
 use super::configuration::{Format, MetaDisk};
 use super::load::BLOCK;
@@ -6,42 +6,42 @@ use super::tools::{run, tool};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where metadata lies.
+/// The location and format of one volume's metadata.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(crate) format: Format,
     pub(crate) meta_disk: MetaDisk,
-    /// The backing file itself, if the metadata is internal.
+    /// The file that holds the metadata: the backing file if the metadata is internal.
     pub(crate) file: PathBuf,
 }
 
 impl Place {
-    /// Runs drbdmeta on it, which must succeed; what it printed.
+    /// Runs drbdmeta on this metadata, asserts success, and returns the output.
     pub(crate) fn drbdmeta(&self, arguments: &[&str]) -> String {
         let mut command = tool("drbdmeta");
         command.args(["--force", "-", self.format.name()]).arg(&self.file).arg(self.meta_disk.name());
         run(command.args(arguments))
     }
 
-    /// The metadata in a copy of the file, for what changes it.
+    /// Copies the file to `copy` and returns its `Place`, for commands that modify metadata.
     pub(crate) fn copied_to(&self, copy: &Path) -> Self {
         fs::copy(&self.file, copy).expect("there is room");
         Self { file: copy.to_owned(), ..self.clone() }
     }
 
-    /// Sets the generations that are kept for the one peer.
+    /// Sets the generation identifiers for the only peer.
     pub(crate) fn set_generations(&self, generations: &str) {
         let peer = self.peer();
         self.drbdmeta(&[&["set-gi", generations], &peer.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat());
     }
 
-    /// The generations that are kept for the one peer.
+    /// Returns the generation identifiers for the only peer.
     pub(crate) fn generations(&self) -> String {
         let peer = self.peer();
         self.drbdmeta(&[&["get-gi"], &peer.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat())
     }
 
-    /// How drbdmeta is told which peer is meant; v08 has only one.
+    /// Returns the drbdmeta arguments that select the peer. v08 needs none.
     fn peer(&self) -> Vec<String> {
         if self.format == Format::V08 {
             return Vec::new();
@@ -52,14 +52,14 @@ impl Place {
         vec!["--node-id".into(), (1 - own).to_string()]
     }
 
-    /// KiB that the metadata of a dead node names as possibly different, by bitmap and activity log.
+    /// Returns the KiB that a dead node's bitmap and activity log mark as possibly different. `copy` is a scratch file.
     pub(crate) fn named_kib(&self, copy: &Path) -> u64 {
         let copy = self.copied_to(copy);
         copy.drbdmeta(&["apply-al"]);
         copy.marked_kib()
     }
 
-    /// KiB that the bitmap alone names, also while the node is at work.
+    /// Returns the KiB marked in the on-disk bitmap alone. It also works while the daemon runs.
     pub(crate) fn marked_kib(&self) -> u64 {
         let dump = self.drbdmeta(&["dump-md"]);
         let bits = dump.lines().filter_map(|line| line.trim().strip_prefix("# bits-set ")?.strip_suffix(';'));

@@ -1,4 +1,4 @@
-//! A disk that fails, or does not answer, while it is told to: a file that nbdkit serves, with a filter for errors, and nbdfuse shows.
+//! A disk that fails or hangs on demand: a file served by nbdkit with its error filter, and exposed by nbdfuse.
 //!
 //! ```text
 //!   shimaid ──► volume (FUSE) ──► nbdfuse ──► nbdkit --filter=error ──► disk.img, which the tests read
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use tempfile::TempDir;
 
-/// The disk; to be made before the cluster that uses it, so that it is dropped after.
+/// A disk that fails or hangs on demand. Create it before the cluster that uses it, so that it is dropped later.
 pub(crate) struct FailingDisk {
     server: Child,
     fuse: Child,
@@ -22,7 +22,7 @@ pub(crate) struct FailingDisk {
 }
 
 impl FailingDisk {
-    /// A disk that works.
+    /// Creates a healthy disk of `bytes` bytes.
     pub(crate) fn new(bytes: u64) -> Self {
         let folder = TempDir::new().expect("there is room for a folder");
         let [file, socket, volume, log] =
@@ -38,26 +38,26 @@ impl FailingDisk {
         Self { server, fuse, folder }
     }
 
-    /// What a node uses.
+    /// Returns the path that a node uses as its disk.
     pub(crate) fn volume(&self) -> PathBuf {
         self.folder.path().join("volume")
     }
 
-    /// What is on it, also while it fails.
+    /// Returns the underlying file, which stays readable while the disk fails.
     pub(crate) fn contents(&self) -> PathBuf {
         self.folder.path().join("disk.img")
     }
 
-    /// From now on every read and every write fails.
+    /// Makes every read and write fail until `mend`.
     pub(crate) fn fail(&self) {
         fs::write(trigger(self.folder.path()), "").expect("the folder is ours");
     }
 
-    /// From now on nothing that is asked of it has an answer, not even to open it.
+    /// Makes every operation hang until `wake`, including open.
     pub(crate) fn hang(&self) {
         self.signal_fuse(Signal::SIGSTOP);
         let tasks = format!("/proc/{}/task", self.fuse.id());
-        // Each of its threads goes on until it hears of that.
+        // Each thread keeps running until the signal reaches it.
         until("nbdfuse has stopped", SHORT, || {
             let tasks = fs::read_dir(&tasks).expect("it runs").flatten();
             let states = tasks.map(|task| fs::read_to_string(task.path().join("stat")).unwrap_or_default());
@@ -65,12 +65,12 @@ impl FailingDisk {
         });
     }
 
-    /// It answers again.
+    /// Ends a `hang`.
     pub(crate) fn wake(&self) {
         self.signal_fuse(Signal::SIGCONT);
     }
 
-    /// Loses all that it was sent and has not done, and what the kernel has kept for it, and works again.
+    /// Simulates a power loss: drops pending requests and the kernel's cache, then makes the disk work again.
     pub(crate) fn lose_power(&mut self) {
         kill(&mut self.fuse);
         run(tool("fusermount3").args(["-u", "-z"]).arg(self.volume()));
@@ -83,7 +83,7 @@ impl FailingDisk {
         signal(Pid::from_raw(process), which).expect("nbdfuse is our child");
     }
 
-    /// It works again.
+    /// Ends the errors started by `fail`.
     pub(crate) fn mend(&self) {
         fs::remove_file(trigger(self.folder.path())).expect("it failed");
     }
@@ -91,14 +91,14 @@ impl FailingDisk {
 
 impl Drop for FailingDisk {
     fn drop(&mut self) {
-        // Each may have ended by itself.
+        // Each process may already have exited.
         let _ = output(tool("fusermount3").args(["-u", "-z"]).arg(self.volume()));
         kill(&mut self.fuse);
         kill(&mut self.server);
     }
 }
 
-/// Has nbdfuse show what nbdkit serves.
+/// Starts nbdfuse on nbdkit's socket, and waits until the file appears.
 fn shown(folder: &Path, bytes: u64) -> Child {
     let [socket, volume, log] = ["nbdkit.sock", "volume", "log"].map(|name| folder.join(name));
     let fuse = spawn(tool("nbdfuse").arg(&volume).arg("--unix").arg(&socket), &log);

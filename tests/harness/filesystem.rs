@@ -1,6 +1,6 @@
-//! A file system on a replicated volume: nbdfuse shows the volume as a file, a loop device makes it a disk, ext4 on top.
+//! Runs ext4 on a replicated volume, through nbdfuse and a loop device.
 //!
-//! And PostgreSQL on that, as a user of its own, on a unix socket only.
+//! Also runs PostgreSQL on it, as its own user and on a unix socket only.
 
 use super::node::Node;
 use super::tools::{find, kill, output, run, spawn, tool};
@@ -12,12 +12,13 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-/// One distinct value if pgbench's books balance: three sums of balances and the sum of the history's deltas.
+/// A query that returns 1 if pgbench's data is consistent: the three balance sums equal the sum of the history's
+/// deltas.
 const BALANCED: &str = "SELECT count(DISTINCT total) FROM (
     SELECT sum(abalance) AS total FROM pgbench_accounts UNION ALL SELECT sum(tbalance) FROM pgbench_tellers
     UNION ALL SELECT sum(bbalance) FROM pgbench_branches UNION ALL SELECT coalesce(sum(delta), 0) FROM pgbench_history) AS sums";
 
-/// A volume as a local disk, perhaps mounted; all of it is undone when dropped, also if the volume died.
+/// A volume attached as a local block device. Dropping it unmounts and detaches it, even if the volume has failed.
 pub(crate) struct Disk {
     fuse: Child,
     file: PathBuf,
@@ -27,7 +28,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Makes a disk of the node's volume 0.
+    /// Attaches the node's volume 0 as a loop device.
     pub(crate) fn attach(node: &Node) -> Self {
         let (file, mount) = (node.folder.join("volume"), node.folder.join("mount"));
         fs::write(&file, "").expect("the folder is ours");
@@ -49,13 +50,13 @@ impl Disk {
         disk
     }
 
-    /// Makes an ext4.
+    /// Creates an ext4 file system.
     pub(crate) fn format(&self) {
         run(tool("mkfs.ext4").args(["-q", "-F", &self.device]));
     }
 
-    /// Checks the ext4 without mending anything but its journal. The kernel may let go of an unmounted disk a moment after
-    /// `umount` has said that it is done, when a process that was killed had something open there.
+    /// Replays the ext4 journal and checks the file system. It retries while the disk is in use: if a killed process
+    /// had files open, the kernel may release it shortly after `umount` returns.
     pub(crate) fn check(&self) {
         until("the file system is free", SHORT, || {
             let replayed = output(tool("e2fsck").args(["-p", &self.device]));
@@ -69,13 +70,13 @@ impl Disk {
         run(tool("e2fsck").args(["-f", "-n", &self.device]));
     }
 
-    /// Mounts the ext4; the mount point.
+    /// Mounts the file system and returns the mount point.
     pub(crate) fn mount(&self) -> &Path {
         run(tool("mount").args(["-t", "ext4", &self.device]).arg(&self.mount));
         &self.mount
     }
 
-    /// Unmounts it, which writes what is left. Children of a server that was killed may still be leaving.
+    /// Unmounts the file system, which flushes it. It retries because children of a killed server may still be exiting.
     pub(crate) fn unmount(&self) {
         until("the file system is unmounted", SHORT, || {
             let answer = output(tool("umount").arg(&self.mount));
@@ -86,7 +87,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Each step may have been done, or may fail because the volume under it died.
+        // Each step may be unnecessary, or fail because the volume has failed.
         let _ = output(tool("umount").arg("-l").arg(&self.mount));
         if !self.device.is_empty() {
             let _ = output(tool("losetup").args(["-d", &self.device]));
@@ -96,14 +97,14 @@ impl Drop for Disk {
     }
 }
 
-/// A PostgreSQL cluster in a folder.
+/// A running PostgreSQL server.
 pub(crate) struct Postgres {
     server: Child,
     socket: PathBuf,
 }
 
 impl Postgres {
-    /// Makes a new cluster below a mount point.
+    /// Runs `initdb` under a mount point.
     pub(crate) fn create(mount: &Path) {
         let (data, user) = (data(mount), postgres());
         fs::create_dir(&data).expect("the file system is fresh");
@@ -131,27 +132,29 @@ impl Postgres {
         postgres
     }
 
-    /// One of PostgreSQL's clients, for the database `postgres`.
+    /// Returns a command that runs a PostgreSQL client program on the database `postgres`.
     pub(crate) fn client(&self, program: &str, arguments: &[&str]) -> Command {
         let mut command = as_postgres(program);
         command.arg("-h").arg(&self.socket).args(["-U", "postgres"]).args(arguments).arg("postgres");
         command
     }
 
-    /// The answer to a query with one value.
+    /// Runs a query and returns its single value.
     pub(crate) fn query(&self, query: &str) -> String {
         run(&mut self.client("psql", &["-A", "-t", "-c", query])).trim().to_owned()
     }
 
+    /// Asserts that pgbench's data is consistent.
+    ///
     /// # Panics
-    /// When pgbench's sums differ: a transaction is there in part.
+    /// If the sums differ, which means that a transaction was applied partially.
     pub(crate) fn assert_balanced(&self) {
         assert_eq!(self.query(BALANCED), "1", "the books balance");
     }
 
-    /// Stops the server at once, as a crash would; its children notice.
+    /// Kills the server, as a crash would.
     pub(crate) fn kill(self) {
-        // As when it is dropped.
+        // `Drop` does the work.
     }
 }
 
@@ -160,7 +163,7 @@ impl Drop for Postgres {
         let server = self.server.id();
         let children = fs::read_to_string(format!("/proc/{server}/task/{server}/children")).unwrap_or_default();
         kill(&mut self.server);
-        // Most notice by themselves; one that waits for another that died would wait for ever, and keep the disk in use.
+        // Most children exit by themselves, but one that waits for a dead sibling would hang and keep the disk in use.
         for child in children.split_whitespace().filter_map(|child| child.parse().ok()) {
             let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(child), nix::sys::signal::Signal::SIGKILL);
         }
@@ -171,13 +174,13 @@ fn data(mount: &Path) -> PathBuf {
     mount.join("postgres")
 }
 
-/// The user that Debian's package makes.
+/// Returns the `postgres` user created by Debian's package.
 fn postgres() -> User {
     let user = User::from_name("postgres").expect("users can be looked up");
     user.expect("there is no user postgres; install Debian's package postgresql-15")
 }
 
-/// A program run as that user.
+/// Returns a command that runs `program` as the `postgres` user.
 fn as_postgres(program: &str) -> Command {
     let user = postgres();
     let mut command = Command::new(find(program));

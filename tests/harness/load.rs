@@ -1,8 +1,8 @@
-//! A writer that knows what it wrote: random blocks with numbered contents, and a ledger of what was acknowledged.
+//! A verifying writer: it writes numbered data to random blocks, and keeps a ledger of acknowledged writes.
 //!
-//! Every sector of a block bears the number of its write. A block that was read back must bear the number that was
-//! acknowledged last, or in each sector one of those still in doubt: sent, and neither acknowledged nor refused.
-//! The writer never has two writes of one block in flight, so that "last" has a meaning.
+//! Every sector carries the number of its write. When read back, each sector must carry the last acknowledged number,
+//! or that of a write in doubt: sent, but neither acknowledged nor refused. The writer never has two writes to one
+//! block in flight, so "last" is well defined.
 
 use super::nbd::Nbd;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,25 +11,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
-/// Bytes of a block of ours; one bit of the bitmap.
+/// The size of a write, which is the range of one bitmap bit.
 pub(crate) const BLOCK: u64 = 4096;
 /// Writes in flight.
 const DEPTH: usize = 32;
-/// One in so many writes has to be durable by itself.
+/// Every Nth write has the FUA flag.
 const WRITES_PER_FUA: u64 = 50;
-/// After so many writes comes a flush.
+/// A flush follows every Nth write.
 const WRITES_PER_FLUSH: u64 = 256;
 
-/// What the disk must hold.
+/// The record of writes, from which the legal contents of each block follow.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
     /// Number of the last acknowledged write, by block.
     settled: BTreeMap<u64, u64>,
     /// Numbers of writes in doubt, by block.
     in_doubt: BTreeMap<u64, BTreeSet<u64>>,
-    /// The number of the next write.
+    /// The number of the most recently started write.
     next: u64,
-    /// What ended the writer, if it was not told to end.
+    /// The error that stopped the writer, if any.
     pub(crate) error: Option<String>,
 }
 
@@ -44,10 +44,10 @@ impl Ledger {
         self.next
     }
 
-    /// Checks each touched block; `read` gives a block's bytes.
+    /// Checks every touched block against the ledger. `read` returns a block's bytes.
     ///
     /// # Panics
-    /// At a block that holds what it may not.
+    /// If a sector holds neither the last acknowledged write nor one in doubt.
     pub(crate) fn check(&self, what: &str, mut read: impl FnMut(u64) -> Vec<u8>) {
         for block in self.touched() {
             let settled = self.settled.get(&block).copied().unwrap_or(0);
@@ -63,33 +63,33 @@ impl Ledger {
         }
     }
 
-    /// A write is about to be sent: what it puts into the block. Until it is settled it is in doubt.
+    /// Records a new write to `block` as in doubt until `settle`, and returns its payload.
     pub(crate) fn begin(&mut self, block: u64) -> Vec<u8> {
         self.next += 1;
         self.in_doubt.entry(block).or_default().insert(self.next);
         contents(block, self.next)
     }
 
-    /// The write with that number was acknowledged.
+    /// Records that write `number` to `block` was acknowledged.
     pub(crate) fn settle(&mut self, block: u64, number: u64) {
         self.settled.insert(block, number);
         self.in_doubt.remove(&block);
     }
 }
 
-/// A block's bytes after a write.
+/// Returns the payload of write `number` to `block`.
 fn contents(block: u64, number: u64) -> Vec<u8> {
     (0..BLOCK / 512)
         .flat_map(|sector| (0..32).flat_map(move |_| [number.to_le_bytes(), tag(block, sector).to_le_bytes()].concat()))
         .collect()
 }
 
-/// Makes each sector unlike all others.
+/// Returns a value unique to this sector's position.
 fn tag(block: u64, sector: u64) -> u64 {
     (block << 3 | sector) ^ 0x5348_494d_4149_0000
 }
 
-/// The number of the write that a sector holds: 0 if none did, `None` if it is nobody's or torn.
+/// Returns the number of the write in a sector: 0 if unwritten, `None` if the data is unknown or torn.
 fn number_of(bytes: &[u8], block: u64, sector: usize) -> Option<u64> {
     if bytes.iter().all(|&byte| byte == 0) {
         return Some(0);
@@ -100,12 +100,12 @@ fn number_of(bytes: &[u8], block: u64, sector: usize) -> Option<u64> {
     (contents(block, number).get(at..at + 512)? == bytes).then_some(number)
 }
 
-/// A small generator of numbers; the seed is in the message of every failure.
+/// A small seeded random number generator. Tests print the seed, so failures can be reproduced.
 #[derive(Clone, Debug)]
 pub(crate) struct Dice(u64);
 
 impl Dice {
-    /// Begins at a seed.
+    /// Creates a generator from `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -119,7 +119,7 @@ impl Dice {
     }
 }
 
-/// A writer at work in a thread.
+/// A handle to a verifying writer that runs in a thread.
 pub(crate) struct Load {
     thread: JoinHandle<Ledger>,
     shall_stop: Arc<AtomicBool>,
@@ -127,7 +127,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Writes at random to `blocks` of an export, going on from `ledger`.
+    /// Starts random writes to `blocks` of an export, continuing `ledger`.
     pub(crate) fn start(socket: &Path, export: &str, blocks: Vec<u64>, seed: u64, ledger: Ledger) -> Self {
         assert!(blocks.len() > DEPTH, "fewer blocks than writes in flight");
         let nbd = Nbd::open(socket, export).unwrap_or_else(|error| panic!("the export cannot be opened: {error}"));
@@ -153,7 +153,8 @@ impl Load {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Waits until `more` further writes are acknowledged: this is how a test picks a moment.
+    /// Waits until `more` further writes are acknowledged, or the writer has stopped. Tests use it to time their
+    /// faults.
     pub(crate) fn wait_for(&self, more: u64) {
         let goal = self.acknowledged() + more;
         super::wait::until(&format!("{more} more writes are acknowledged"), super::LONG, || {
@@ -162,7 +163,8 @@ impl Load {
         });
     }
 
-    /// Ends it after all in flight is answered and flushed.
+    /// Stops the writer after its requests are completed and flushed. Asserts that it had no error, and returns the
+    /// ledger.
     pub(crate) fn stop(self) -> Ledger {
         self.shall_stop.store(true, Ordering::Relaxed);
         let ledger = self.thread.join().expect("the writer does not panic");
@@ -170,7 +172,7 @@ impl Load {
         ledger
     }
 
-    /// The ledger after the export died under the writer.
+    /// Waits for the writer to fail after its export died, and returns the ledger.
     pub(crate) fn died(self) -> Ledger {
         let ledger = self.thread.join().expect("the writer does not panic");
         assert!(ledger.error.is_some(), "the export died under the writer");
@@ -183,7 +185,7 @@ struct Writer {
     dice: Dice,
     blocks: Vec<u64>,
     ledger: Ledger,
-    /// Block and number by cookie; `None` for a flush.
+    /// The block and write number of each request in flight, by cookie. `None` is a flush.
     flying: BTreeMap<u64, Option<(u64, u64)>>,
     shall_stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,

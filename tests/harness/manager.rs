@@ -1,7 +1,7 @@
-//! A real Corosync and Pacemaker around the pair: what runs on one node, in namespaces of its own.
+//! Runs real Corosync and Pacemaker on one node of the pair, in its own namespaces.
 //!
-//! The daemons of the cluster have fixed places in the file system, so each node gets a view of it that is its own
-//! (`tests/tools/cluster-node`). `shimaid` runs outside, as a service would, and is seen inside at its usual place.
+//! These daemons use fixed paths, so each node gets a private view of the file system (`tests/tools/cluster-node`).
+//! `shimaid` runs outside, like a system service, and is visible inside at its usual path.
 
 use super::configuration::NODES;
 use super::network::{address, inside};
@@ -13,7 +13,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// A dead node is given up after eleven seconds. On a busy machine a live one may be silent for some.
+/// Corosync's token timeout in milliseconds. A dead node is declared lost after eleven seconds, because a live one may
+/// be silent for several on a busy machine.
 const TOKEN: u32 = 5000;
 
 const TOTEM: &str = "totem {
@@ -36,9 +37,8 @@ logging {
 }
 ";
 
-/// What Pacemaker begins with. By itself it would listen for a coordinator for twenty seconds before it elects one, and
-/// start nothing without a fencing device. A feature set that is older than Pacemaker's is taken over; the schema is the one
-/// of Debian 12.
+/// The initial CIB. By default Pacemaker would wait twenty seconds before electing a DC, and start nothing without a
+/// fence device. Pacemaker accepts an older feature set. The schema is that of Debian 12.
 pub(crate) const CIB: &str = r#"<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.8" admin_epoch="0" epoch="1" num_updates="0">
   <configuration>
     <crm_config>
@@ -55,7 +55,7 @@ pub(crate) const CIB: &str = r#"<cib crm_feature_set="3.0.0" validate-with="pace
 </cib>
 "#;
 
-/// Of the pair, with that patience in milliseconds.
+/// Returns the pair's corosync.conf, with a token timeout of `token` milliseconds.
 pub(crate) fn corosync_configuration(token: u32) -> String {
     let member = |side: usize| {
         format!("node {{\nname: {}\nnodeid: {}\nring0_addr: {}\n}}\n", NODES[side], side + 1, address(side))
@@ -63,9 +63,9 @@ pub(crate) fn corosync_configuration(token: u32) -> String {
     format!("{}nodelist {{\n{}{}}}\n", TOTEM.replace("TOKEN", &token.to_string()), member(0), member(1))
 }
 
-/// The cluster's daemons of one node. Dropped, the node has lost its power, and so it has when the test dies.
+/// Corosync and Pacemaker on one node. Dropping it, or the death of the test, acts as a power loss.
 pub(crate) struct Manager {
-    /// Its standard input is the node's power switch.
+    /// The node's first process. Its standard input acts as the power switch.
     first_process: Child,
     process: String,
     name: &'static str,
@@ -73,12 +73,12 @@ pub(crate) struct Manager {
 }
 
 impl Manager {
-    /// Starts Corosync and Pacemaker on the node, with our agent among those of the machine.
+    /// Starts Corosync and Pacemaker on the node, with shimai's agent installed.
     pub(crate) fn start(node: &Node) -> Self {
         Self::start_with(node, TOKEN)
     }
 
-    /// The same, with another patience of Corosync, in milliseconds. A node that has lost its power may be started again.
+    /// Like `start`, with a token timeout of `token` milliseconds. It also restarts a node that was powered off.
     pub(crate) fn start_with(node: &Node, token: u32) -> Self {
         for program in ["corosync", "pacemakerd", "crm_resource", "pcs"] {
             find(program);
@@ -115,17 +115,17 @@ impl Manager {
         manager
     }
 
-    /// Runs a program on the node, which must succeed; what it printed.
+    /// Runs a program on the node, asserts success, and returns its output.
     pub(crate) fn ok(&self, words: &[&str]) -> String {
         run(&mut self.command(words))
     }
 
-    /// Runs a line of a guide.
+    /// Runs a command line from a guide, split at white space, and asserts success.
     pub(crate) fn types(&self, line: &str) {
         self.ok(&line.split_whitespace().collect::<Vec<_>>());
     }
 
-    /// Runs a program on the node, whatever comes of it; what it printed.
+    /// Runs a program on the node and returns its output, ignoring the exit code.
     pub(crate) fn says(&self, words: &[&str]) -> String {
         String::from_utf8_lossy(&output(&mut self.command(words)).stdout).into_owned()
     }
@@ -140,7 +140,7 @@ impl Manager {
         command
     }
 
-    /// Waits until the cluster's status has all these words.
+    /// Waits until `crm_mon -1` prints all of `words`.
     pub(crate) fn wait_for(&self, words: &[&str]) {
         until(&format!("{} shows {words:?}", self.name), LONG, || {
             let status = self.says(&["crm_mon", "-1"]);

@@ -1,10 +1,10 @@
-//! Two real daemons on one machine, each in a network namespace of its own, and what the tests ask of them.
+//! The test harness: two real daemons on one machine, each in its own network namespace.
 //!
-//! A [`Cluster`] writes the configuration and the backing files, makes the namespaces and the wire between them, and
-//! takes all of it away again. A [`Node`] is one side: its daemon, its `shimai`, its disks. Waiting is for a condition
-//! with a deadline, never for time to pass. Disks are compared as files, outside the product.
+//! A [`Cluster`] creates and removes the configuration, backing files, namespaces and link. A [`Node`] is one side: its
+//! daemon, its `shimai` and its disks. Tests wait for conditions with a deadline, never for a fixed time. Disks are
+//! compared as files, independently of shimai.
 //!
-//! Nothing here is skipped: a test that cannot run says in one sentence what is missing.
+//! No test is skipped: one that cannot run fails and names what is missing.
 
 pub(crate) mod clients;
 pub(crate) mod cluster;
@@ -26,15 +26,15 @@ pub(crate) use configuration::{Format, MetaDisk, Options, Style};
 pub(crate) use node::Node;
 pub(crate) use wait::{LONG, SHORT};
 
-/// How often a random story is told: a few times by default, more where `SHIMAI_E2E_ROUNDS` asks for it.
+/// Returns the number of rounds for a random test: `SHIMAI_E2E_ROUNDS`, or else `default`.
 pub(crate) fn rounds(default: u32) -> u32 {
     std::env::var("SHIMAI_E2E_ROUNDS").ok().map_or(default, |text| {
         text.parse().unwrap_or_else(|_| panic!("SHIMAI_E2E_ROUNDS={text:?} is not a number of rounds"))
     })
 }
 
-/// Begins the dice of a random story: always the same number by default, another one each time where
-/// `SHIMAI_E2E_ROUNDS` is set, or what `SHIMAI_E2E_SEED` says. It is printed, and so stands in the output of a failure.
+/// Returns the seed for a random test: `SHIMAI_E2E_SEED` if set, a random one in long runs, or else `default`. It is
+/// printed, so it appears in a failure's output.
 pub(crate) fn seed(default: u64) -> u64 {
     let seed = match std::env::var("SHIMAI_E2E_SEED") {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("SHIMAI_E2E_SEED={text:?} is not a number")),
@@ -45,12 +45,12 @@ pub(crate) fn seed(default: u64) -> u64 {
     seed
 }
 
-/// Whether the long runs are asked for.
+/// True if the environment requests the long runs.
 pub(crate) fn is_full() -> bool {
     ["SHIMAI_E2E_ROUNDS", "SHIMAI_INTEROP_SECONDS"].iter().any(|name| std::env::var_os(name).is_some())
 }
 
-/// Seconds of load: few by default, `full` in the long runs.
+/// Returns the duration of a load in seconds: `full` in long runs, otherwise `default`.
 pub(crate) fn seconds(default: u32, full: u32) -> u32 {
     if is_full() { full } else { default }
 }

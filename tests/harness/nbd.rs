@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// After so long without a byte a server is taken for hung.
+/// The default read timeout, after which the server is considered hung.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// An open export.
@@ -21,16 +21,16 @@ pub(crate) struct Nbd {
     pub(crate) bytes: u64,
 }
 
-/// A request's cookie, and what it gave: data, or an error number and words.
+/// A reply: the request's cookie, and either data or an error number with a message.
 pub(crate) type Reply = (u64, Result<Bytes, (u32, String)>);
 
 impl Nbd {
-    /// Opens an export; the error is the server's sentence or the system's.
+    /// Opens an export. The error is the server's or the system's message.
     pub(crate) fn open(socket: &Path, export: &str) -> Result<Self, String> {
         Self::over(UnixStream::connect(socket).map_err(|error| format!("{}: {error}", socket.display()))?, export)
     }
 
-    /// The same over a connection that was made already.
+    /// Like `open`, over an existing connection.
     pub(crate) fn over(mut stream: UnixStream, export: &str) -> Result<Self, String> {
         stream.set_read_timeout(Some(PATIENCE)).map_err(|error| error.to_string())?;
         let (client, hello) = Client::connect_bytes(export);
@@ -42,18 +42,18 @@ impl Nbd {
         Ok(nbd)
     }
 
-    /// How long to wait for a byte before the server is taken for hung, if not for the usual time.
+    /// Sets the read timeout, after which the server is considered hung.
     #[allow(dead_code, reason = "only clients of clusters wait longer")]
     pub(crate) fn set_patience(&mut self, patience: Duration) -> Result<(), String> {
         self.stream.set_read_timeout(Some(patience)).map_err(|error| error.to_string())
     }
 
-    /// Sends a write, perhaps one that has to be durable before it is answered (FUA); its cookie.
+    /// Sends a write, optionally with FUA, and returns its cookie.
     pub(crate) fn begin_write(&mut self, offset: u64, payload: &[u8], fua: bool) -> Result<u64, String> {
         self.begin(|client, cookie, out| client.write(cookie, offset, payload, fua, out))
     }
 
-    /// Sends a flush; its cookie.
+    /// Sends a flush and returns its cookie.
     pub(crate) fn begin_flush(&mut self) -> Result<u64, String> {
         self.begin(|client, cookie, out| client.flush(cookie, out))
     }
@@ -85,7 +85,7 @@ impl Nbd {
         self.finish(cookie)
     }
 
-    /// Sends a read; its cookie.
+    /// Sends a read and returns its cookie.
     pub(crate) fn begin_read(&mut self, offset: u64, bytes: u32) -> Result<u64, String> {
         self.begin(|client, cookie, out| client.read(cookie, offset, bytes, out))
     }

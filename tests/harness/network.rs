@@ -1,21 +1,21 @@
-//! Two network namespaces and a wire between them, which can be cut.
+//! Two network namespaces joined by a veth link that can be cut.
 
 use super::tools::{run, tool};
 use std::process::Command;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Begins the name of each namespace; the process id follows.
+/// The prefix of namespace names. The process id follows it.
 const PREFIX: &str = "shimai-e2e-";
 /// The interface in either namespace.
 const INTERFACE: &str = "wire0";
 
-/// Makes names unlike within the process.
+/// A counter that makes namespace names unique within the process.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
 /// The pair of namespaces; removed when dropped.
 pub(crate) struct Network {
-    /// Their names.
+    /// The names of the two namespaces.
     pub(crate) namespaces: [String; 2],
 }
 
@@ -39,7 +39,7 @@ impl Network {
         network
     }
 
-    /// Packets are lost in both directions, silently.
+    /// Silently drops packets in both directions.
     pub(crate) fn cut(&self) {
         self.firewall(&["-A", "INPUT", "-i", INTERFACE, "-j", "DROP"]);
     }
@@ -50,13 +50,13 @@ impl Network {
         self.firewall(&[&["-A", "INPUT", "-i", INTERFACE, "-p", "tcp"], &reset[..]].concat());
     }
 
-    /// Packets pass again.
+    /// Removes the firewall rules and brings the link up.
     pub(crate) fn heal(&self) {
         self.firewall(&["-F", "INPUT"]);
         self.set_link("up");
     }
 
-    /// The cable is pulled at one end.
+    /// Takes the link down at alpha's end.
     pub(crate) fn unplug(&self) {
         self.set_link("down");
     }
@@ -75,21 +75,22 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for namespace in &self.namespaces {
-            // Making it may have failed half way.
+            // Setup may have failed before creating this namespace.
             let _ = super::tools::output(tool("ip").args(["netns", "del", namespace]));
         }
     }
 }
 
-/// The address of a side of the wire.
+/// Returns the IP address of node `side`.
 pub(crate) fn address(side: usize) -> String {
     format!("10.77.0.{}", side + 1)
 }
 
-/// A program of ours by path or of Debian by name, run in the namespace. It becomes the program: same process id.
+/// Returns a command that runs `program`, a path or a name to look up, in a network namespace. The child's PID is that
+/// of the program.
 ///
-/// Not by `ip netns exec`: that makes a mount namespace too, in which every file system that is mounted at the moment
-/// stays mounted, and its disk in use, when a test unmounts it.
+/// It avoids `ip netns exec`, which also creates a mount namespace. That would keep every currently mounted file
+/// system, and its disk, in use after a test unmounts it.
 pub(crate) fn inside(namespace: &str, program: &str) -> Command {
     let path = if program.contains('/') { program.into() } else { super::tools::find(program) };
     let mut command = tool("nsenter");
@@ -101,7 +102,7 @@ fn ip(arguments: &[&str]) {
     run(tool("ip").args(arguments));
 }
 
-/// Removes namespaces of test processes that were killed: what begins so, and goes on with their process ids.
+/// Removes the namespaces left by killed test processes: those named `prefix` plus a PID that no longer exists.
 pub(crate) fn sweep(prefix: &str) {
     for line in run(tool("ip").args(["netns", "list"])).lines() {
         let name = line.split(' ').next().unwrap_or_default();

@@ -20,28 +20,28 @@ use std::time::Duration;
 
 /// The daemon under test.
 pub(crate) const SHIMAID: &str = env!("CARGO_BIN_EXE_shimaid");
-/// The program that administers it.
+/// The admin tool under test.
 pub(crate) const SHIMAI: &str = env!("CARGO_BIN_EXE_shimai");
 
-/// One side.
+/// One test node: its files, network namespace and daemon.
 pub(crate) struct Node {
-    /// As in the configuration.
+    /// The node's name in the configuration.
     pub(crate) name: &'static str,
     pub(crate) namespace: String,
-    /// All of the node's files are below it.
+    /// The directory that holds all of the node's files.
     pub(crate) folder: PathBuf,
     /// The backing files, by volume.
     pub(crate) disks: Vec<PathBuf>,
-    /// Their metadata.
+    /// The location of each volume's metadata.
     pub(crate) metadata: Vec<Place>,
-    /// What the daemon is given besides.
+    /// Extra command-line arguments for the daemon.
     pub(crate) daemon_arguments: Vec<String>,
-    /// Variables that it finds besides ours.
+    /// Extra environment variables for the daemon.
     pub(crate) environment: Vec<(&'static str, String)>,
     daemon: Option<Child>,
 }
 
-/// What a command printed and how it ended.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) exit: Option<i32>,
@@ -50,7 +50,7 @@ pub(crate) struct Answer {
 }
 
 impl Node {
-    /// A node with folders and nothing running.
+    /// Creates a node and its directories, without starting the daemon.
     pub(crate) fn new(
         name: &'static str,
         namespace: String,
@@ -74,12 +74,12 @@ impl Node {
         self.folder.join("run")
     }
 
-    /// What the daemon printed.
+    /// Returns the path of the daemon's log.
     pub(crate) fn log(&self) -> PathBuf {
         self.folder.join("shimaid.log")
     }
 
-    /// Changes this node's configuration; what is replaced must be there.
+    /// Replaces `from` with `to` in the node's configuration. `from` must occur.
     pub(crate) fn edit_config(&self, from: &str, to: &str) {
         let text = fs::read_to_string(self.config()).expect("the harness wrote it");
         assert!(text.contains(from), "{from:?} is not in\n{text}");
@@ -91,7 +91,7 @@ impl Node {
         let mut command = inside(&self.namespace, SHIMAID);
         command.arg("--config").arg(self.config()).args(["--node", self.name]);
         command.arg("--run-dir").arg(self.run_dir()).arg("--state-dir").arg(self.folder.join("state"));
-        // It ends with the test, however that ends.
+        // Make the daemon exit with the test process, however that ends.
         command.args(["--parent", &std::process::id().to_string()]);
         command.args(&self.daemon_arguments).env("NO_COLOR", "1").envs(self.environment.iter().cloned());
         command
@@ -102,7 +102,7 @@ impl Node {
         self.start_with_log(&self.log());
     }
 
-    /// Starts the daemon with another place for what it prints.
+    /// Like `start`, with the daemon's output sent to `log`.
     pub(crate) fn start_with_log(&mut self, log: &Path) {
         assert!(self.daemon.is_none(), "{} runs already", self.name);
         let mut child = spawn(&mut self.daemon_command(), log);
@@ -120,41 +120,41 @@ impl Node {
         self.daemon.as_ref().expect("the daemon runs").id()
     }
 
-    /// Seconds that the daemon has computed.
+    /// Returns the daemon's CPU time in seconds.
     pub(crate) fn processor_seconds(&self) -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.process())).expect("the daemon runs");
         let fields: Vec<&str> = stat.rsplit_once(") ").expect("a name in brackets").1.split(' ').collect();
         let ticks = |at: usize| fields[at].parse::<u64>().expect("a number");
-        // User and system time, proc(5); the kernel's interface counts hundredths everywhere.
+        // User and system time from proc(5), which are always in hundredths of a second.
         (ticks(11) + ticks(12)) / 100
     }
 
-    /// The daemon's process, for a test that ends it in a way of its own.
+    /// Takes ownership of the daemon's process, for a test that stops it itself.
     pub(crate) fn taken(&mut self) -> Child {
         self.daemon.take().expect("the daemon runs")
     }
 
-    /// Ends the daemon at once, as a crash would.
+    /// Kills the daemon with SIGKILL, simulating a crash.
     pub(crate) fn kill9(&mut self) {
         kill(&mut self.daemon.take().expect("the daemon runs"));
     }
 
-    /// Waits until the kernel has done the last operations of a daemon that was killed, and nobody holds its disks.
+    /// Waits until the kernel has finished a killed daemon's I/O and released its disks.
     pub(crate) fn wait_until_buried(&self) {
         self.disks.iter().for_each(|disk| wait_until_free(disk));
         self.metadata.iter().for_each(|place| wait_until_free(&place.file));
     }
 
-    /// Asks the daemon to end, as an init system would; its exit code.
+    /// Stops the daemon with SIGTERM, like an init system, and returns its exit code.
     pub(crate) fn stop(&mut self) -> Option<i32> {
         self.signal(Signal::SIGTERM);
         self.wait_for_end()
     }
 
-    /// Waits for the end of a daemon that somebody has asked to end; its exit code.
+    /// Waits for a daemon that is shutting down, and returns its exit code.
     pub(crate) fn wait_for_end(&mut self) -> Option<i32> {
         let mut child = self.daemon.take().expect("the daemon runs");
-        // What a cluster runs here goes to other nodes first.
+        // A cluster member first moves its services to other nodes, which takes time.
         ended("shimaid", &mut child, LONG)
     }
 
@@ -164,8 +164,10 @@ impl Node {
         signal(Pid::from_raw(process), which).expect("the daemon is our child");
     }
 
+    /// Asserts that the daemon is still running.
+    ///
     /// # Panics
-    /// When the daemon is not running any more.
+    /// If it has exited.
     pub(crate) fn assert_alive(&mut self) {
         let child = self.daemon.as_mut().expect("the daemon was started");
         let ended = child.try_wait().expect("it is our child");
@@ -182,7 +184,7 @@ impl Node {
         Answer { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
     }
 
-    /// Runs `shimai`, which must succeed; what it printed.
+    /// Runs `shimai`, asserts success, and returns its standard output.
     pub(crate) fn ok(&self, arguments: &[&str]) -> String {
         let answer = self.shimai(arguments);
         assert_eq!(
@@ -196,8 +198,8 @@ impl Node {
         answer.out
     }
 
-    /// Brings the resource up. What a killed daemon still holds is waited for, longer than the product itself does: on a
-    /// busy machine the kernel may take its time to close a dead process's files.
+    /// Brings the resource up. It retries while the disk is in use, for longer than shimai does: on a busy machine the
+    /// kernel may be slow to close a killed daemon's files.
     pub(crate) fn up(&self) {
         until(&format!("{}: up", self.name), LONG, || {
             let answer = self.shimai(&["up", RESOURCE]);
@@ -209,7 +211,7 @@ impl Node {
         });
     }
 
-    /// Runs `shimai`, which must end with `exit`; what it complained.
+    /// Runs `shimai`, asserts that it exits with `exit`, and returns its standard error.
     pub(crate) fn refused(&self, arguments: &[&str], exit: i32) -> String {
         let answer = self.shimai(arguments);
         assert_eq!(answer.exit, Some(exit), "{}: shimai {}: {answer:?}", self.name, arguments.join(" "));
@@ -224,7 +226,7 @@ impl Node {
         self.try_status().unwrap_or_else(|seen| panic!("{}: {seen}\n{}", self.name, self.log_tail()))
     }
 
-    /// The resource as the daemon sees it, or why there is none.
+    /// Returns the resource's status from the daemon, or the reason why it is unavailable.
     pub(crate) fn try_status(&self) -> Result<ResourceStatus, String> {
         let responses = self.ask(Verb::Status, Some(RESOURCE))?;
         let found = responses.into_iter().find_map(|response| match response {
@@ -234,7 +236,7 @@ impl Node {
         found.ok_or_else(|| "the resource is not up".into())
     }
 
-    /// Waits until the status is as `holds` wants it.
+    /// Waits until `holds` is true for the resource's status, and returns that status.
     pub(crate) fn wait(&self, what: &str, limit: Duration, holds: impl Fn(&ResourceStatus) -> bool) -> ResourceStatus {
         until(&format!("{}: {what}", self.name), limit, || {
             let status = self.try_status()?;
@@ -242,7 +244,7 @@ impl Node {
         })
     }
 
-    /// One request over the admin socket, without `shimai`: quick enough to ask a hundred times a second.
+    /// Sends one request directly over the admin socket. This is fast enough to poll 100 times a second.
     pub(crate) fn ask(&self, verb: Verb, resource: Option<&str>) -> Result<Vec<Response>, String> {
         let words = |error: std::io::Error| format!("the admin socket: {error}");
         let mut stream = UnixStream::connect(self.run_dir().join("control.sock")).map_err(words)?;
@@ -265,7 +267,7 @@ impl Node {
         self.run_dir().join(format!("{RESOURCE}.nbd"))
     }
 
-    /// The address of a volume for NBD clients; volume 0 bears the resource's name.
+    /// Returns the NBD URI of a volume. The export of volume 0 has the resource's name.
     pub(crate) fn nbd_uri(&self, volume: u16) -> String {
         let export = if volume == 0 { RESOURCE.to_owned() } else { format!("{RESOURCE}/{volume}") };
         format!("nbd+unix:///{export}?socket={}", self.nbd_socket().display())
@@ -276,7 +278,7 @@ impl Node {
         self.memory("VmRSS:")
     }
 
-    /// Bytes of memory the daemon had resident when it had most.
+    /// Returns the daemon's peak resident memory in bytes.
     pub(crate) fn peak_resident_bytes(&self) -> u64 {
         self.memory("VmHWM:")
     }

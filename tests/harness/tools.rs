@@ -1,4 +1,5 @@
-//! Programs from Debian that the tests run: found or named, run with their whole output in the message of a failure.
+//! Finds and runs the Debian programs that the tests need. Failures name the missing package or include the full
+//! output.
 
 use super::wait;
 use std::ffi::OsStr;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-/// A program and the package it is in; the table of all we use.
+/// The Debian package of each program that the tests use.
 const PACKAGES: &[(&str, &str)] = &[
     ("ip", "iproute2"),
     ("tc", "iproute2"),
@@ -73,10 +74,10 @@ const PACKAGES: &[(&str, &str)] = &[
     ("systemd-socket-activate", "systemd"),
 ];
 
-/// Where programs are, besides `PATH`.
+/// Directories to search after `PATH`.
 const FOLDERS: &[&str] = &["/usr/sbin", "/sbin", "/usr/bin", "/bin", "/usr/lib/postgresql/15/bin"];
 
-/// The python that Debian's python3-libnbd belongs to; another one first in `PATH` would not find it.
+/// The Python that Debian's python3-libnbd is installed for. Another one in `PATH` would not find the module.
 const DEBIANS_PYTHON: &str = "/usr/bin/python3";
 
 /// The program's path.
@@ -100,7 +101,7 @@ pub(crate) fn tool(program: &str) -> Command {
     Command::new(find(program))
 }
 
-/// A script of `tests/tools` in libnbd's python, with arguments to follow.
+/// Returns a command that runs a script of `tests/tools` with libnbd's Python.
 pub(crate) fn nbd_script(name: &str) -> Command {
     let module = "/usr/lib/python3/dist-packages/nbd.py";
     assert!(Path::new(module).exists(), "python's nbd module is missing; install Debian's package python3-libnbd");
@@ -109,22 +110,22 @@ pub(crate) fn nbd_script(name: &str) -> Command {
     command
 }
 
-/// Runs to the end; standard output.
+/// Runs a command to completion and returns its standard output.
 ///
 /// # Panics
-/// When it cannot be run or fails, with all it printed.
+/// If it cannot be run or fails. The message includes all its output.
 pub(crate) fn run(command: &mut Command) -> String {
     let output = output(command);
     assert!(output.status.success(), "{}", described(command, &output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs to the end, whatever the end.
+/// Runs a command to completion without checking its exit code.
 pub(crate) fn output(command: &mut Command) -> Output {
     command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?} cannot be run: {error}"))
 }
 
-/// What was run and what came of it, for messages.
+/// Formats a command with its exit status and output, for failure messages.
 pub(crate) fn described(command: &Command, output: &Output) -> String {
     let words: Vec<_> =
         std::iter::once(command.get_program()).chain(command.get_args()).map(OsStr::to_string_lossy).collect();
@@ -137,7 +138,7 @@ pub(crate) fn described(command: &Command, output: &Output) -> String {
     )
 }
 
-/// Starts in the background with both outputs into a file.
+/// Starts a command in the background, appending its standard output and error to `log`.
 pub(crate) fn spawn(command: &mut Command, log: &Path) -> Child {
     let file = File::options().create(true).append(true).open(log).expect("the log's folder is there");
     let errors = file.try_clone().expect("a descriptor can be copied");
@@ -149,7 +150,7 @@ pub(crate) fn spawn(command: &mut Command, log: &Path) -> Child {
         .unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"))
 }
 
-/// Waits for the end of what was started; its exit code, or `None` if a signal ended it.
+/// Waits for a child to exit. Returns its exit code, or `None` if a signal killed it.
 pub(crate) fn ended(what: &str, child: &mut Child, limit: Duration) -> Option<i32> {
     let status = wait::until(&format!("the end of {what}"), limit, || {
         child.try_wait().expect("it is our child").ok_or("it still runs")
@@ -157,15 +158,17 @@ pub(crate) fn ended(what: &str, child: &mut Child, limit: Duration) -> Option<i3
     status.code()
 }
 
-/// Kills what was started and waits for its end.
+/// Kills a child and reaps it.
 pub(crate) fn kill(child: &mut Child) {
-    // It may have ended by itself.
+    // It may already have exited.
     let _ = child.kill();
     let _ = child.wait();
 }
 
+/// Asserts that the tests run as root.
+///
 /// # Panics
-/// For anyone but root.
+/// For any other user.
 pub(crate) fn assert_root() {
     let is_root = nix::unistd::geteuid().is_root();
     assert!(is_root, "these tests make network namespaces and mounts: run them as root");

@@ -1,20 +1,20 @@
-//! Waiting for a condition, with a deadline and a sentence about what was seen last.
+//! Polling for a condition with a deadline. A timeout reports the last observed state.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-/// For what takes a fraction of a second on an idle machine; a disk may need twenty seconds for a flush at times.
+/// The timeout for operations that take under a second on an idle machine. A disk flush sometimes takes twenty seconds.
 pub(crate) const SHORT: Duration = Duration::from_secs(90);
-/// For what moves data or waits for timeouts of the link.
+/// The timeout for operations that move data or wait for network timeouts.
 pub(crate) const LONG: Duration = Duration::from_secs(300);
 
-/// Shortest pause between two looks.
+/// The shortest pause between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Looks until `look` gives a value.
+/// Polls `look` until it returns `Ok`, and returns that value.
 ///
 /// # Panics
-/// After `limit`, with what was waited for and what the last look saw instead.
+/// After `limit`, with `what` and the last error of `look`.
 pub(crate) fn until<T, S: Display>(what: &str, limit: Duration, mut look: impl FnMut() -> Result<T, S>) -> T {
     let begin = Instant::now();
     loop {
@@ -24,13 +24,13 @@ pub(crate) fn until<T, S: Display>(what: &str, limit: Duration, mut look: impl F
             Err(seen) if begin.elapsed() > limit => {
                 panic!("not within {} s: {what}; last seen: {seen}", limit.as_secs())
             }
-            // A look at an emulated machine takes its processor from what is waited for: at most half of it.
+            // Polling a VM takes CPU time from the awaited work, so pause for as long as the poll took.
             Err(_) => pause(since.elapsed()),
         }
     }
 }
 
-/// Lets others run between two looks, of which the last took so long.
+/// Sleeps between two polls for `look`, the duration of the last one, clamped to 10 to 200 ms.
 #[expect(clippy::disallowed_methods, reason = "the one pause: between two looks at a condition that has a deadline")]
 pub(super) fn pause(look: Duration) {
     std::thread::sleep(look.clamp(PAUSE, 20 * PAUSE));

@@ -1,14 +1,14 @@
-//! A pair of kernels and a pair of ours, side by side on the same two emulated machines: what a write costs, what a resync takes.
+//! Compares the write and resync speed of a kernel DRBD pair and a shimai pair on the same two VMs.
 //!
 //! ```text
 //!   bravo: fio ─ /dev/drbd0 ─ kernel ═══ kernel :alpha        disks vda
 //!          fio ─ /dev/nbd0 ─ shimaid ═══ shimaid :alpha       disks vdb
 //! ```
 //!
-//! Both pairs are up all the time and have their turns one after the other, in every round begun by the other one. Figures are
-//! those of an emulated processor: only the ratios of a round say something, and the median of them is what is printed. What
-//! emulation makes dear, the way between a program and its kernel, is counted besides: processor time and switches of our
-//! daemons for each write. Run by `cargo test --release --test interop -- --kernel-bench`; `SHIMAI_KERNEL_BENCH_ROUNDS` says how often.
+//! Both pairs stay up and take turns, alternating which goes first. The CPU is emulated, so only the ratio within a
+//! round is meaningful, and the median ratio is printed. Emulation makes system calls expensive, so shimaid's CPU time
+//! and context switches per write are printed too. Run `cargo test --release --test interop -- --kernel-bench`;
+//! `SHIMAI_KERNEL_BENCH_ROUNDS` sets the number of rounds.
 
 use crate::harness::configuration::{Files, Options};
 use crate::harness::wait::{LONG, until};
@@ -20,14 +20,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 const ROUNDS: usize = 5;
-/// How long a turn of a load is.
+/// The duration of each fio run.
 const SECONDS: u32 = 4;
 
-/// One load, as fio has it.
+/// A workload. `words` holds its fio options.
 struct Load {
     name: &'static str,
     words: &'static str,
-    /// Of ours to the kernel's, at least.
+    /// The target for the ratio of shimai's speed to the kernel's.
     goal: f64,
 }
 
@@ -38,13 +38,13 @@ static LOADS: &[Load] = &[
 ];
 static RESYNC: Load = Load { name: "full resync", words: "", goal: 1.0 };
 
-/// Of a pair.
+/// The device and admin commands of one pair.
 struct Pair {
     device: &'static str,
-    /// The administering program, and how it shows the states.
+    /// The admin tool. `states` is the command that prints the states.
     program: &'static str,
     states: &'static str,
-    /// Waits for the end of a resync.
+    /// The command that waits for the end of a resync.
     wait: &'static str,
 }
 
@@ -58,7 +58,7 @@ const PAIRS: [Pair; 2] = [
     },
 ];
 
-/// What our daemon has used: milliseconds in its own code and in the kernel, and how often it has waited.
+/// The daemon's resource use: user and system time in milliseconds, and context switches.
 #[derive(Clone, Copy, Debug, Default)]
 struct Used {
     user: f64,
@@ -66,12 +66,12 @@ struct Used {
     switches: f64,
 }
 
-/// All rounds of a load.
+/// The results of one workload over all rounds.
 struct Tally {
     load: &'static Load,
-    /// Of the kernels and of ours, by round.
+    /// The speed of the kernel and of shimai in each round.
     figures: Vec<[f64; 2]>,
-    /// What a write has cost ours, by round, in words.
+    /// A description of shimai's cost per write in each round.
     costs: Vec<String>,
 }
 
@@ -145,7 +145,7 @@ fn wait(machine: &Machine, pair: &Pair, what: &str) {
     });
 }
 
-/// Requests a second, and how many.
+/// Runs fio and returns its IOPS and total number of writes.
 fn fio(machine: &Machine, device: &str, words: &str) -> (f64, f64) {
     let job = format!(
         "--name=load --ioengine=libaio --direct=1 --filename={device} {words} --time_based --runtime={SECONDS}"
@@ -158,10 +158,10 @@ fn fio(machine: &Machine, device: &str, words: &str) -> (f64, f64) {
     (number("iops"), number("total_ios"))
 }
 
-/// MiB a second, of all blocks.
+/// Runs a full resync and returns its speed in MiB/s.
 fn resync(machines: [&Machine; 2], pair: &Pair) -> f64 {
     let seconds = "cut -d' ' -f1 /proc/uptime";
-    // A look at the states costs as much as many blocks in an emulated machine, so there is one, when the end has been waited for.
+    // Reading the states in a VM costs as much as many blocks, so do it only after the wait.
     let is_done = "grep -q 'cs:Connected.*ds:UpToDate/UpToDate'";
     let script = format!(
         "a=$({seconds}); {} invalidate data; {} > /dev/null 2>&1; b=$({seconds}); until {} | {is_done}; do
@@ -178,7 +178,7 @@ fn used(machine: &Machine) -> Used {
     let text = machine.sh("p=$(cat /run/shimaid.pid); cat /proc/$p/stat; cat /proc/$p/task/*/status | grep ctxt");
     let (stat, rest) = text.split_once('\n').expect("lines");
     let fields: Vec<&str> = stat.rsplit_once(") ").expect("a name in brackets").1.split(' ').collect();
-    // Hundredths of a second, as proc(5) has it everywhere.
+    // proc(5) always reports hundredths of a second.
     let milliseconds = |at: usize| fields[at].parse::<f64>().expect("a number") * 10.0;
     let switches = rest.lines().filter_map(|line| line.split_whitespace().last()?.parse::<f64>().ok()).sum();
     Used { user: milliseconds(11), system: milliseconds(12), switches }

@@ -1,4 +1,4 @@
-//! The machine's kernel and its first file system: Debian's kernel with its modules, a few programs, four scripts of ours.
+//! Builds the VM's boot image: Debian's kernel and modules, a few programs, and four test scripts.
 
 use super::PREFIX;
 use crate::harness::node::SHIMAI;
@@ -10,14 +10,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Scripts of the machine, and where they go.
+/// The VM's scripts, as (path, contents).
 const SCRIPTS: &[(&str, &str)] = &[
     ("init", include_str!("../tools/kernel/init")),
     ("sbin/agent", include_str!("../tools/kernel/agent")),
     ("sbin/helper", include_str!("../tools/kernel/helper")),
     ("sbin/system", include_str!("../tools/kernel/system")),
 ];
-/// Loaded in this order, with these options. The helper is what DRBD calls in place of drbdadm.
+/// The modules loaded at boot, in order, with their options. DRBD calls `/sbin/helper` instead of drbdadm.
 const MODULES: &[(&str, &str)] = &[
     ("virtio_pci", ""),
     ("virtio_console", ""),
@@ -33,10 +33,10 @@ const MODULES: &[(&str, &str)] = &[
     ("drbd", "usermode_helper=/sbin/helper"),
     ("nbd", "nbds_max=4"),
 ];
-/// There for those who load them: disks in memory, devices that pass requests on to others, vsock within one machine, a watchdog,
-/// the files of this machine.
+/// Modules that tests may load on demand: RAM disks, device mapper, loopback vsock, a watchdog, and access to the
+/// host's files.
 const FURTHER_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback", "softdog", "9p", "9pnet_virtio", "overlay"];
-/// Programs of other packages, with the libraries that they need.
+/// The programs copied into the image, along with their libraries.
 const PROGRAMS: &[&str] = &[
     "drbdadm",
     "drbdsetup",
@@ -51,7 +51,7 @@ const PROGRAMS: &[&str] = &[
     "qemu-nbd",
     "qemu-io",
 ];
-/// drbdadm and drbdsetup become these when they find a kernel with DRBD 8.4.
+/// The programs that drbdadm and drbdsetup execute on a kernel with DRBD 8.4.
 const EIGHT_FOUR: &[&str] = &["/lib/drbd/drbdadm-84", "/lib/drbd/drbdsetup-84"];
 const FOLDERS: &[&str] = &[
     "bin",
@@ -71,21 +71,21 @@ const FOLDERS: &[&str] = &[
     "mnt",
 ];
 
-/// What a machine boots from.
+/// The files that a VM boots from.
 pub(crate) struct Image {
     pub(crate) kernel: PathBuf,
     pub(crate) initrd: PathBuf,
-    /// A disk with our own program and its libraries, as an archive of files by their paths.
+    /// A disk image that holds a cpio archive of shimai and its libraries.
     pub(crate) ours: PathBuf,
-    /// Removed with the last machine.
+    /// The directory of these files, removed when the image is dropped.
     _folder: tempfile::TempDir,
 }
 
 impl Image {
-    /// Makes it in a folder of its own.
+    /// Builds the image in a temporary directory.
     ///
     /// # Panics
-    /// When something is missing, with the name of the package.
+    /// If a program or the kernel is missing. The message names the package.
     pub(crate) fn build() -> Self {
         Self::with_modules(&[])
     }
@@ -129,7 +129,8 @@ impl Image {
     }
 }
 
-/// Not in the first file system: it is large, and few scenarios have our daemon in a machine.
+/// Packs shimai into its own archive. It is kept out of the initrd because it is large and few scenarios run it in a
+/// VM.
 fn pack_ours(folder: &Path) -> PathBuf {
     let (tree, archive) = (folder.join("ours"), folder.join("ours.img"));
     let libraries = libraries_of(Path::new(SHIMAI)).into_iter().map(|path| (PathBuf::from(&path), path));
@@ -138,14 +139,14 @@ fn pack_ours(folder: &Path) -> PathBuf {
         fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the folder is ours");
         fs::copy(&from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
     }
-    // With its line tables it would fill the machine's file system, which is half of its memory.
+    // With debug information it would fill the VM's file system, which is half of its memory.
     run(tool("strip").arg("--strip-debug").arg(tree.join("usr/sbin/shimai")));
     pack(&tree, &archive);
     fs::remove_dir_all(&tree).expect("the folder is ours");
     archive
 }
 
-/// The kernel, its version, and the root of the file system that its modules are in.
+/// Returns the newest kernel with DRBD, its version, and the root directory that contains its modules.
 fn installed_kernel() -> (PathBuf, String, PathBuf) {
     let unpacked = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/kernel");
     for root in [unpacked, PathBuf::from("/")] {
@@ -188,13 +189,13 @@ fn put_modules(root: &Path, version: &str, additional: &[&str], tree: &Path, put
     run(tool("depmod").arg("-b").arg(tree).arg(version));
 }
 
-/// Libraries of a program and the one that loads them, by the paths at which they are looked for.
+/// Returns the paths of a program's shared libraries and dynamic loader.
 fn libraries_of(program: &Path) -> Vec<String> {
     let listed = run(tool("ldd").arg(program));
     listed.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
 }
 
-/// Packs a tree as the kernel unpacks it.
+/// Packs `tree` as a cpio archive in initramfs format.
 fn pack(tree: &Path, initrd: &Path) {
     let names = run(tool("find").current_dir(tree).arg("."));
     let out = fs::File::create(initrd).expect("the folder is ours");

@@ -1,4 +1,4 @@
-//! A machine with the kernel's DRBD, emulated: booted, told what to do, unplugged.
+//! A QEMU VM with kernel DRBD: booting it, running commands, and cutting its power.
 
 use super::image::Image;
 use crate::harness::network::inside;
@@ -14,18 +14,18 @@ use std::process::{Child, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// Emulated, booting takes half a minute on an idle machine.
+/// The boot timeout. Under emulation, booting takes half a minute on an idle host.
 const BOOT: Duration = Duration::from_secs(300);
-/// The longest that one command may take; what takes longer runs in the background.
+/// The timeout for one command. Longer work runs in the background.
 const COMMAND: Duration = Duration::from_secs(180);
 
-/// The emulator's own socket.
+/// The file name of QEMU's monitor socket.
 const MONITOR: &str = "monitor.sock";
-/// Holds the emulator's process id.
+/// The file name of QEMU's PID file.
 pub(crate) const PROCESS: &str = "qemu.pid";
-/// A further disk, if a machine's folder has it.
+/// The file name of an extra disk, attached if it exists in the VM's directory.
 pub(crate) const VOLATILE_DISK: &str = "vdd.img";
-/// A tree of files that a machine may read, if its folder has it.
+/// The name of an optional symlink in the VM's directory. The VM gets read-only access to its target.
 pub(crate) const SYSTEM: &str = "system";
 
 /// The emulated hardware of a machine.
@@ -42,35 +42,35 @@ const TWO_PROCESSORS: Hardware = Hardware {
     command_timeout: COMMAND,
 };
 
-/// Where a machine is attached.
+/// The network attachment of a VM.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
-    /// The network namespace of the other end of its cable.
+    /// The host network namespace of the VM's tap interface.
     pub(crate) namespace: String,
-    /// The interface there.
+    /// The name of the tap interface.
     pub(crate) interface: String,
-    /// Its own address, with the length of the prefix.
+    /// The VM's address, with prefix length.
     pub(crate) address: String,
 }
 
 impl Place {
-    /// The address alone.
+    /// Returns the address without the prefix length.
     pub(crate) fn host(&self) -> &str {
         self.address.split('/').next().unwrap_or_default()
     }
 }
 
-/// A machine that runs.
+/// A running VM.
 pub(crate) struct Machine {
     pub(crate) name: &'static str,
     folder: PathBuf,
     place: Place,
-    /// A shell that ends the emulator when its input ends: it does not outlive us.
+    /// A shell that kills QEMU when its input closes, so that the VM cannot outlive the test.
     keeper: Child,
     control: Mutex<BufReader<UnixStream>>,
 }
 
-/// What a command printed and how it ended.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) exit: i32,
@@ -78,14 +78,14 @@ pub(crate) struct Ran {
 }
 
 impl Machine {
-    /// Boots one; its files are in `folder`, where its disks may be already.
+    /// Boots a VM and waits until it is ready. Its files are in `folder`, which may already hold its disks.
     pub(crate) fn boot(name: &'static str, image: &Image, folder: &Path, place: Place) -> Self {
         let machine = Self::switched_on(name, image, folder, place);
         machine.wait_until_ready();
         machine
     }
 
-    /// Begins to boot one, which must be waited for.
+    /// Starts booting a VM. Call `wait_until_ready` before using it.
     pub(crate) fn switched_on(name: &'static str, image: &Image, folder: &Path, place: Place) -> Self {
         Self::switched_on_with(TWO_PROCESSORS, name, image, folder, place)
     }
@@ -99,7 +99,7 @@ impl Machine {
         place: Place,
     ) -> Self {
         let (socket, console) = (folder.join("agent.sock"), folder.join("console"));
-        // Those of the last boot.
+        // Remove the files of the previous boot.
         let _ = (fs::remove_file(&socket), fs::remove_file(&console), fs::remove_file(folder.join(MONITOR)));
         let mut command = inside(&place.namespace, "sh");
         command
@@ -107,8 +107,8 @@ impl Machine {
             .arg(find("qemu-system-x86_64"));
         command.args(hardware.arguments).args(["-display", "none", "-no-reboot"]);
         command.arg("-kernel").arg(&image.kernel).arg("-initrd").arg(&image.initrd);
-        // The emulator keeps what it has translated for each address at which a program's code stands. At random ones it
-        // translates every program anew, and is minutes busy forgetting it when the memory is used for something else.
+        // QEMU caches translated code by address. With address randomization it would retranslate every program, and
+        // spend minutes invalidating the cache when memory is reused.
         let options = "console=ttyS0 panic=-1 loglevel=5 mitigations=off norandmaps";
         let words = format!("{options} name={name} address={}", place.address);
         command.args(["-append", &words]);
@@ -116,7 +116,7 @@ impl Machine {
         command.args(["-chardev", &format!("socket,id=agent,path={},server=on,wait=off", socket.display())]);
         command.args(["-device", "virtio-serial-pci", "-device", "virtserialport,chardev=agent,name=agent"]);
         command.args(["-netdev", &format!("tap,id=net,ifname={},script=no,downscript=no", place.interface)]);
-        // The last byte of the address makes it unlike that of the other machine on the cable.
+        // Derive the MAC address from the last IP octet, so that it differs from the other VM's.
         let last: u8 =
             place.host().rsplit('.').next().and_then(|byte| byte.parse().ok()).expect("it is an IPv4 address");
         command.args(["-device", &format!("virtio-net-pci,netdev=net,mac=52:54:00:4d:00:{last:02x}")]);
@@ -125,10 +125,11 @@ impl Machine {
             let drive = format!("file={},format=raw,if=virtio,cache=writeback,discard=unmap", disk.display());
             command.args(["-drive", &drive]);
         }
-        // Read by whoever wants it: /dev/vdc.
+        // /dev/vdc holds the archive of shimai, for tests that need it.
         let ours = format!("file={},format=raw,if=virtio,readonly=on", image.ours.display());
         command.args(["-drive", &ours]);
-        // /dev/vdd. Its errors go to the machine, also for lack of room. Through a page cache, one flush that fails would fail all.
+        // /dev/vdd reports its errors to the VM, including ENOSPC. It bypasses the page cache, where one failed flush
+        // would fail all later ones.
         let volatile = folder.join(VOLATILE_DISK);
         if volatile.exists() {
             let how = "format=raw,if=virtio,cache=none,discard=unmap,werror=report";
@@ -157,7 +158,7 @@ impl Machine {
         assert_eq!(self.sh("hostname").trim(), self.name);
     }
 
-    /// The file behind a disk: the first is `/dev/vda` inside.
+    /// Returns the backing file of a disk. Disk 0 is `/dev/vda` in the VM.
     pub(crate) fn disk(&self, number: usize) -> PathBuf {
         disks(&self.folder)[number].clone()
     }
@@ -168,7 +169,7 @@ impl Machine {
         kill(Pid::from_raw(process.trim().parse().expect("a number")), which).expect("the emulator runs");
     }
 
-    /// Gives a disk another size, while it is in use.
+    /// Resizes a disk while the VM runs.
     pub(crate) fn set_disk_size(&self, number: usize, bytes: u64) {
         if fs::metadata(self.disk(number)).expect("it is there").len() == bytes {
             return;
@@ -194,28 +195,28 @@ impl Machine {
         });
     }
 
-    /// Runs a shell command, whatever comes of it.
+    /// Runs a shell command in the VM without checking its exit code.
     pub(crate) fn try_sh(&self, command: &str) -> Ran {
         let (exit, printed) = self.ask(&format!("run {}\n", command.len()), command.as_bytes());
         Ran { exit, out: String::from_utf8_lossy(&printed).into_owned() }
     }
 
-    /// Runs a shell command, which must succeed; the bytes that it printed.
+    /// Runs a shell command in the VM, asserts success, and returns its output as bytes.
     pub(crate) fn bytes_of(&self, command: &str) -> Vec<u8> {
         let (exit, printed) = self.ask(&format!("run {}\n", command.len()), command.as_bytes());
         assert_eq!(exit, 0, "{}: {command}: {}\n{}", self.name, String::from_utf8_lossy(&printed), self.log_tail());
         printed
     }
 
-    /// Runs a shell command, which must succeed; what it printed.
+    /// Runs a shell command in the VM, asserts success, and returns its output.
     pub(crate) fn sh(&self, command: &str) -> String {
         let ran = self.try_sh(command);
         assert_eq!(ran.exit, 0, "{}: {command}: {}\n{}", self.name, ran.out, self.log_tail());
         ran.out
     }
 
-    /// Takes down the resource that a scenario has left, if any. That is refused while its device is open, and a killed
-    /// program's files can stay open for a moment after its name has gone from the list of processes.
+    /// Takes down any resource left by a scenario. It retries, because that fails while the device is open, and a
+    /// killed program's files can stay open briefly after it leaves the process list.
     pub(crate) fn take_resource_down(&self) {
         until(&format!("{} has no resource", self.name), LONG, || {
             let ran = self.try_sh("umount /mnt; drbdsetup down data");
@@ -223,7 +224,7 @@ impl Machine {
         });
     }
 
-    /// Writes a file, which can be run.
+    /// Writes an executable file in the VM.
     pub(crate) fn put(&self, path: &str, bytes: &[u8]) {
         let (exit, _) = self.ask(&format!("put {} {path}\n", bytes.len()), bytes);
         assert_eq!(exit, 0, "{}: {path} cannot be written", self.name);
@@ -235,7 +236,7 @@ impl Machine {
     }
 
     fn try_ask(&self, line: &str, bytes: &[u8]) -> std::io::Result<(i32, Vec<u8>)> {
-        // Who has panicked may still ask for the log.
+        // Ignore poisoning, so that a panicking test can still fetch the log.
         let mut control = self.control.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         control.get_mut().write_all(line.as_bytes())?;
         control.get_mut().write_all(bytes)?;
@@ -250,7 +251,7 @@ impl Machine {
         Ok((exit, printed))
     }
 
-    /// Pulls the plug: what the machine has in memory is lost. Its disks and its place stay, for the next boot.
+    /// Powers the VM off, losing its memory. Returns its directory and network attachment for the next boot.
     pub(crate) fn unplugged(self) -> (PathBuf, Place) {
         (self.folder.clone(), self.place.clone())
     }
@@ -273,7 +274,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         drop(self.keeper.stdin.take());
-        // It ends now, and nothing is left to be done if it has ended before.
+        // The shell exits now, unless it already has.
         let _ = self.keeper.wait();
     }
 }

@@ -1,8 +1,8 @@
-//! Is it DRBD? A kernel's node says so: pairs of a shimai and of Linux's own DRBD 8.4, in all that two nodes do together.
+//! Interoperability tests that pair shimai with Linux's in-kernel DRBD 8.4.
 //!
-//! The kernel runs in an emulated machine, our daemon in the network namespace at the other end of its cable. Run as root:
-//! `cargo test --release --test interop [WORD...]`, where words choose rows by scenario or direction. The table of rows is
-//! [`scenarios::TABLE`]; each is a scenario with one of the two as its actor.
+//! The kernel runs in a VM, and shimaid in the network namespace at the other end of its link. Run as root: `cargo test
+//! --release --test interop [WORD...]`. The words select rows of [`scenarios::TABLE`] by scenario or direction. Each
+//! row is a scenario with one of the two implementations as its actor.
 
 mod bench;
 #[path = "../harness/mod.rs"]
@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Instant;
 
-/// Fewer are not worth the booting of another machine.
+/// The fewest rows that justify booting a VM for a second lab.
 const ROWS_FOR_TWO_LABS: usize = 8;
 
 fn main() -> ExitCode {
@@ -63,11 +63,11 @@ fn main() -> ExitCode {
         TABLE.len() - results.len(),
         begin.elapsed().as_secs_f32()
     );
-    // As libtest does.
+    // Use libtest's exit code.
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::from(101) }
 }
 
-/// Plays the rows in two labs at once, since a machine waits most of the time; the results are in the order of the rows.
+/// Runs the rows in up to two parallel labs, since a VM mostly waits. Returns the results in row order.
 fn play<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
     let queue = Mutex::new(VecDeque::from_iter(rows.iter().copied().enumerate()));
     let results = Mutex::new(Vec::new());
@@ -77,7 +77,7 @@ fn play<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
         for number in 0..labs {
             let (queue, results, image) = (&queue, &results, &image);
             scope.spawn(move || {
-                // The first has the second machine, for the rows that want it.
+                // Only the first lab has a second VM, for the rows that need one.
                 let has_twin = number == 0;
                 let mut lab = None;
                 while let Some((place, row)) = next(queue, has_twin) {
@@ -87,7 +87,7 @@ fn play<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
                         (row.play)(lab, row.actor);
                     }));
                     if passed.is_err() {
-                        // Whatever state its machines are in, the next row does not begin with it.
+                        // Discard the lab, so that the next row does not inherit its state.
                         lab = None;
                     }
                     if !queue.lock().expect("nobody panics with it").iter().any(|(_, row)| row.wants_twin) {
@@ -105,7 +105,7 @@ fn play<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// The next row for a lab: where there are two machines, first those that want both.
+/// Takes the next row for a lab. A lab with two VMs first takes the rows that need both.
 fn next<'a>(queue: &Mutex<VecDeque<(usize, &'a Row)>>, has_twin: bool) -> Option<(usize, &'a Row)> {
     let mut queue = queue.lock().expect("nobody panics with it");
     let index = queue.iter().position(|(_, row)| row.wants_twin && has_twin);

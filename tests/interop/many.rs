@@ -1,8 +1,8 @@
-//! Many resources at once on two nodes, each of them a kernel's or ours: what one of them does is done by all in the time that
-//! one alone would take. Which kind a node is, only this file knows; a script above it is the same for every pair.
+//! Runs many resources in parallel on two nodes, so that many cases take the time of one. Each node is kernel DRBD or
+//! shimai. Only this file knows which, so a scenario is the same for every pair.
 //!
-//! Here the kernel's backing disks are in its memory and ours are files, of [`DISK_BYTES`] each. Resource `rN` has the minor
-//! number N. What is written are blocks of a node's own contents, so that each block says who wrote it.
+//! The kernel uses RAM disks and shimai uses files, of [`DISK_BYTES`] each. Resource `rN` has minor N. Each node writes
+//! its own pattern, so a block shows which node wrote it.
 
 use crate::harness::Node;
 use crate::harness::configuration::{Format, MetaDisk, PORT};
@@ -16,18 +16,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(crate) const BLOCK: u64 = 4096;
-/// Enough for v08's metadata and both nodes' blocks.
+/// The disk size: enough for v08 metadata and both nodes' blocks.
 const DISK_BYTES: u64 = 4 << 20;
-/// Superblock, activity log, bitmap.
+/// The size of the metadata: superblock, activity log and bitmap.
 const METADATA_BYTES: u64 = (4 + 32 + 4) << 10;
-/// They are in this end of it.
+/// The size of the disk's tail, which contains the metadata.
 const END_BYTES: u64 = 64 << 10;
-/// What all disks begin with: one generation for both nodes, UpToDate, no history.
+/// The initial generation identifiers of all disks: one common generation, UpToDate, no history.
 const GENERATIONS: &str = "420508044B9CD2F4:0:0:0:1:1";
-/// Blocks at a place that are looked at.
+/// The number of blocks that are checked at each offset.
 pub(crate) const LOOKED_AT: u64 = 2;
 
-/// One side of the pair.
+/// One node of the pair: a kernel VM or a shimai daemon.
 pub(crate) struct Member<'a> {
     pub(crate) name: &'static str,
     address: &'static str,
@@ -44,9 +44,9 @@ enum Kind<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) connection: String,
-    /// Own and the peer's.
+    /// The local and the peer's role.
     pub(crate) roles: String,
-    /// Own and the peer's.
+    /// The local and the peer's disk state.
     pub(crate) disks: String,
     /// KiB.
     pub(crate) out_of_sync: u64,
@@ -63,7 +63,7 @@ impl<'a> Member<'a> {
         Self { name: machine.name, address, kind: Kind::Kernel(machine), count: 0 }
     }
 
-    /// A daemon that is to run in the namespace.
+    /// Returns a shimai node whose daemon will run in `namespace`.
     pub(crate) fn ours(name: &'static str, address: &'static str, namespace: &str, folder: &Path) -> Self {
         let node = Node::new(name, namespace.to_owned(), folder.join(name), (Vec::new(), Vec::new()));
         Self { name, address, kind: Kind::Ours(Box::new(node)), count: 0 }
@@ -80,12 +80,12 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Copies of that disk, and the file.
+    /// Installs the configuration `text` and the template `disk` for `count` resources.
     fn prepare(&mut self, text: &str, count: usize, disk: &[u8]) {
         self.count = count;
         match &mut self.kind {
             Kind::Kernel(machine) => {
-                // What the scenario before left behind holds the first minor, and would call at the first port.
+                // A resource left by the previous scenario would hold the first minor and connect to the first port.
                 machine.take_resource_down();
                 machine.put("/etc/drbd.conf", text.as_bytes());
                 machine.put("/run/blocks", &blocks_of(self.name));
@@ -96,7 +96,7 @@ impl<'a> Member<'a> {
                     fs::write(node.folder.join(format!("disk{number}.img")), disk).expect("the folder is ours");
                 }
                 fs::write(node.config(), text).expect("the folder is ours");
-                // Not in a thread of its own: the daemon would end with it.
+                // Start it from this thread: the daemon would exit with a short-lived one.
                 node.start();
             }
         }
@@ -118,7 +118,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// A verb that both kinds know, for each of these resources; all of them must succeed.
+    /// Runs an admin command that both implementations know on the resources in `numbers`, and asserts success.
     pub(crate) fn act(&self, words: &str, numbers: &[usize]) {
         let targets = numbers.iter().map(|number| format!("r{number}"));
         match &self.kind {
@@ -136,7 +136,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Writes so many of the node's own blocks, from that offset on, in each of these resources.
+    /// Writes the node's own pattern at `offset`. `writes` lists (resource, number of blocks).
     pub(crate) fn write(&self, offset: u64, writes: &[(usize, u64)]) {
         match &self.kind {
             Kind::Kernel(machine) => {
@@ -160,7 +160,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// What the backing disks of all resources hold at that offset.
+    /// Returns the blocks at `offset` on the backing disk of each resource.
     pub(crate) fn stored(&self, offset: u64) -> Vec<Vec<u8>> {
         let length = (LOOKED_AT * BLOCK) as usize;
         match &self.kind {
@@ -177,7 +177,7 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// All resources, by number.
+    /// Returns the state of each resource, by number.
     pub(crate) fn states(&self) -> Vec<State> {
         let text = match &self.kind {
             Kind::Kernel(machine) => machine.sh("cat /proc/drbd"),
@@ -188,7 +188,7 @@ impl<'a> Member<'a> {
         states
     }
 
-    /// The kernel's calls of handlers.
+    /// Returns the log of the kernel's handler calls. It is empty for shimai.
     pub(crate) fn handlers_called(&self) -> String {
         match &self.kind {
             Kind::Kernel(machine) => machine.try_sh("cat /run/helper.log 2> /dev/null").out,
@@ -197,13 +197,14 @@ impl<'a> Member<'a> {
     }
 }
 
-/// Brings all resources up on both nodes, with new disks that are equal; `sections` is what a node's file says of each resource.
+/// Brings all resources up on both nodes, on new identical disks. `sections` returns a node's extra configuration for
+/// each resource.
 pub(crate) fn begin(members: &mut [Member; 2], folder: &Path, sections: impl Fn(usize) -> Vec<String>) {
     let file = folder.join("template.img");
     make_sparse(&file, DISK_BYTES);
     let place = Place { format: Format::V08, meta_disk: MetaDisk::Internal, file };
     place.drbdmeta(&["create-md"]);
-    // A disk of unknown size would be one that has grown, with all its blocks out of sync.
+    // Record the size. A disk of unknown size would count as grown, with all blocks out of sync.
     let blocks = (DISK_BYTES - METADATA_BYTES) / BLOCK;
     let dump = place.drbdmeta(&["dump-md"]).replace("la-size-sect 0;", &format!("la-size-sect {};", blocks * 8));
     let bitmap = format!("bm {{\n    {} times 0x0000000000000000;\n", blocks.div_ceil(64));
@@ -222,7 +223,7 @@ pub(crate) fn begin(members: &mut [Member; 2], folder: &Path, sections: impl Fn(
     both(members, |_, member| member.up());
 }
 
-/// Has both do something at a time.
+/// Runs `work` on both nodes in parallel.
 pub(crate) fn both<T: Send>(members: &mut [Member; 2], work: impl Fn(usize, &mut Member) -> T + Sync) -> [T; 2] {
     let [first, second] = members;
     std::thread::scope(|scope| {
@@ -238,19 +239,19 @@ impl Drop for Member<'_> {
             if std::thread::panicking() {
                 eprintln!("{}", machine.log_tail());
             }
-            // The next scenario has a configuration of its own.
+            // The next scenario brings its own configuration.
             machine.try_sh("drbdadm down all; rmmod brd");
         }
     }
 }
 
-/// The blocks that only this node writes.
+/// Returns the data pattern that only node `name` writes.
 pub(crate) fn blocks_of(name: &str) -> Vec<u8> {
     bytes(name.bytes().map(u64::from).sum(), (LOOKED_AT * BLOCK) as usize)
 }
 
 fn configuration(members: [&Member; 2], sections: &[String]) -> String {
-    // The loss of a peer is noticed as soon as it can be.
+    // Use the shortest timeouts, so that a lost peer is detected quickly.
     let mut text = String::from(
         "global {\n    usage-count no;\n}\ncommon {\n    net {\n        protocol C;\n        timeout 15;\n        \
          ping-int 1;\n        connect-int 1;\n        ping-timeout 10;\n        ko-count 40;\n    }\n    disk {\n        \
@@ -275,7 +276,8 @@ fn configuration(members: [&Member; 2], sections: &[String]) -> String {
     text
 }
 
-/// Of lines as ` 3: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----`, and counters below each.
+/// Parses `/proc/drbd` text: lines like ` 3: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----`, each
+/// followed by counters.
 fn states_in(text: &str) -> Vec<State> {
     let mut states: Vec<State> = Vec::new();
     for word in text.split_whitespace() {
