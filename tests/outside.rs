@@ -1,4 +1,4 @@
-//! The test programs of nbd and of libnbd against a replicated volume: `cargo xtask full outside`, which builds them first.
+//! Runs the test programs of nbd and libnbd against a replicated volume. `cargo xtask full outside` builds them first.
 
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
@@ -43,7 +43,7 @@ fn nbd_tester_client_passes_in_every_mode() {
     for mode in ["", "-o", "-w", "-w -f", "-h", "-F -N missing", &unix, tls].into_iter().chain(traces) {
         qemu_io(&cluster.a.nbd_uri(0), &["write -z 0 50M"]);
         let mut client = inside(&cluster.a.namespace, "timeout");
-        // It waits for ever for the data of a read that was refused.
+        // The client hangs if a read is refused, so give it a timeout.
         client.args(["600", &built("nbd-tester-client")]);
         client.current_dir(built("")).args(["-N", RESOURCE]).args(mode.split_whitespace());
         run(client.args(if mode == unix { &[][..] } else { &["127.0.0.1", "10809"] }));
@@ -52,7 +52,7 @@ fn nbd_tester_client_passes_in_every_mode() {
     }
 }
 
-/// It runs for ten seconds, so each misfortune has a run of its own.
+/// The program runs for only ten seconds, so each fault gets its own run.
 #[test]
 fn aio_parallel_passes_while_the_peer_is_cut_off_and_while_it_is_killed() {
     let mut cluster = Cluster::with_primary(exactly(64));
@@ -77,7 +77,7 @@ fn aio_parallel_passes_while_the_peer_is_cut_off_and_while_it_is_killed() {
     print!("{}", fs::read_to_string(&log).unwrap());
 }
 
-/// It starts the daemon by socket activation, and is held until that is Primary.
+/// The program starts the daemon by socket activation, and is paused until the daemon is Primary.
 #[test]
 fn libnbds_interop_program_starts_the_daemon_and_reads() {
     let cluster = Cluster::new(exactly(1));

@@ -1,7 +1,7 @@
-//! A shimai node and a kernel node as a pair: alpha is ours, bravo is the kernel's.
+//! A mixed test pair: alpha is shimai, and bravo is kernel DRBD in a VM.
 //!
-//! One machine serves many scenarios, since booting it takes longer than most of them; what a scenario leaves on it is
-//! cleared before the next one. Our side is made anew each time. A second machine is there for scenarios of two kernels:
+//! One VM serves many scenarios, because booting takes longer than most of them. It is cleaned between scenarios, and
+//! the shimai node is recreated. A second VM exists for scenarios with two kernels:
 //!
 //! ```text
 //!   namespace:  wire0, a bridge, 10.77.0.1 (our alpha), 10.77.0.4 (our bravo)
@@ -32,17 +32,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub(crate) const DEVICE: &str = "/dev/drbd0";
 const DISK_MIB: u64 = 64;
 const INTERFACE: &str = "wire0";
-/// Addresses of the two nodes, of either kind.
+/// The address of alpha when it is shimai. The next constants cover the other combinations.
 pub(crate) const OUR_ALPHA: &str = "10.77.0.1";
 pub(crate) const KERNEL_BRAVO: &str = "10.77.0.2";
 pub(crate) const KERNEL_ALPHA: &str = "10.77.0.3";
 pub(crate) const OUR_BRAVO: &str = "10.77.0.4";
-/// Begins the names of namespaces and of folders; the process id follows in the first.
+/// The prefix of namespace and directory names. In namespace names the process id follows.
 pub(crate) const PREFIX: &str = "shimai-interop-";
-/// Makes names unlike within the process.
+/// A counter that makes namespace names unique within the process.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// One of both.
+/// One node of the mixed pair: shimai or kernel DRBD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Ours,
@@ -67,27 +67,27 @@ impl fmt::Display for Side {
     }
 }
 
-/// What /proc/drbd says of the volume.
+/// The state of the kernel's volume, parsed from /proc/drbd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KernelState {
-    /// `cs`
+    /// The connection state (`cs`).
     pub(crate) connection: String,
-    /// `ro`: own and the peer's.
+    /// The local and the peer's role (`ro`).
     pub(crate) roles: String,
-    /// `ds`: own and the peer's.
+    /// The local and the peer's disk state (`ds`).
     pub(crate) disks: String,
-    /// `oos`, KiB.
+    /// The KiB out of sync (`oos`).
     pub(crate) out_of_sync: u64,
-    /// All of it, for messages.
+    /// The raw text, for failure messages.
     pub(crate) text: String,
 }
 
-/// The machines and their cables; they live as long as the tests.
+/// The VMs and their network, shared by consecutive scenarios.
 pub(crate) struct Lab {
     machine: Option<Machine>,
-    /// Only where a scenario wants it.
+    /// The second VM (alpha), present only if a scenario needs it.
     twin: Option<Machine>,
-    /// Of bravo: a disk that can fail and lose its cache.
+    /// An extra disk of bravo that can fail and lose its write cache.
     volatile: Option<Disk>,
     image: Arc<Image>,
     namespace: String,
@@ -95,7 +95,7 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
-    /// Boots the machine, or both.
+    /// Boots bravo's VM, and alpha's too if `with_twin`.
     pub(crate) fn new(image: &Arc<Image>, with_twin: bool) -> Self {
         crate::harness::tools::assert_root();
         let folder = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("there is room for a folder");
@@ -132,12 +132,12 @@ impl Lab {
         Machine::switched_on(name, &self.image, &folder, place)
     }
 
-    /// The machine alpha.
+    /// Returns the second VM, alpha.
     pub(crate) fn twin(&self) -> &Machine {
         self.twin.as_ref().expect("the row has asked for it")
     }
 
-    /// Switches the machine alpha off: no row wants it any more, and it would only take its share of the processors.
+    /// Powers the second VM off to save CPU time, once no row needs it.
     pub(crate) fn dismiss_twin(&mut self) {
         self.twin = None;
     }
@@ -146,17 +146,17 @@ impl Lab {
         self.volatile.as_ref().expect("it is there until the lab goes")
     }
 
-    /// Where our daemons run.
+    /// Returns the network namespace in which the shimai daemons run.
     pub(crate) fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// For what a scenario makes.
+    /// Returns a directory for a scenario's files.
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Connections that say something at this moment are broken.
+    /// Resets the TCP connections that are sending at this moment.
     pub(crate) fn reset_connections(&self) {
         for chain in ["INPUT", "OUTPUT"] {
             let rule = ["-w", "-A", chain, "-p", "tcp", "-j", "REJECT", "--reject-with", "tcp-reset"];
@@ -169,7 +169,7 @@ impl Lab {
         self.machine.as_ref().expect("it runs")
     }
 
-    /// Pulls the plug of the machine and boots it with the disks that it had.
+    /// Powers bravo's VM off and boots it again with the same disks.
     pub(crate) fn pull_the_plug(&mut self) {
         let (folder, place) = self.machine.take().expect("it runs").unplugged();
         self.machine = Some(Machine::boot("bravo", &self.image, &folder, place));
@@ -178,24 +178,24 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        // A machine does not end while its disk stalls.
+        // Drop the disk first: a VM cannot exit while its disk is stalled.
         (self.volatile, self.machine, self.twin) = (None, None, None);
         let _ = output(tool("ip").args(["netns", "del", &self.namespace]));
     }
 }
 
-/// The two, with metadata and configuration of one scenario.
+/// A shimai node and a kernel node, with the metadata and configuration of one scenario.
 pub(crate) struct Pair<'a> {
     pub(crate) lab: &'a mut Lab,
     pub(crate) ours: Node,
     text: String,
-    /// The file below the kernel's disk.
+    /// The backing file of the kernel's disk.
     kernels_file: PathBuf,
-    /// Where our side's files are; removed with the pair.
+    /// The directory of the shimai node's files, removed with the pair.
     folder: tempfile::TempDir,
 }
 
-/// What a kernel says of a peer that breaks the protocol, or of itself when that has led it astray.
+/// Kernel log messages that indicate a protocol violation by the peer, or an internal error caused by one.
 const COMPLAINTS: [&str; 9] = [
     "ProtocolError",
     "but pending",
@@ -209,13 +209,13 @@ const COMPLAINTS: [&str; 9] = [
 ];
 
 impl<'a> Pair<'a> {
-    /// Blank disks, the configuration on both nodes, nothing runs.
+    /// Creates blank disks and the configuration on both nodes, without starting anything.
     pub(crate) fn new(lab: &'a mut Lab, options: &Options) -> Self {
         let file = lab.kernel().disk(0);
         Self::on(lab, options, "/dev/vda", file)
     }
 
-    /// The same with [`Lab::volatile_disk`] as the kernel's.
+    /// Like `new`, with [`Lab::volatile_disk`] as the kernel's disk.
     pub(crate) fn on_the_volatile_disk(lab: &'a mut Lab, options: &Options) -> Self {
         let file = lab.volatile_disk().path().to_owned();
         let pair = Self::on(lab, options, "/dev/vdd", file);
@@ -231,7 +231,7 @@ impl<'a> Pair<'a> {
         let inside = PathBuf::from(device);
         let files = [&disk, &inside].map(|disk| vec![Files { disk: disk.clone(), metadata: disk.clone() }]);
         let mut options = options.clone();
-        // The loss of a peer is noticed as soon as it can be.
+        // Use the shortest intervals, so that a lost peer is detected quickly.
         options.net.extend(["ping-int 1", "connect-int 1"]);
         let text = options.text(&files);
         let place = MetadataPlace { format: options.formats[0], meta_disk: MetaDisk::Internal, file: disk.clone() };
@@ -241,7 +241,8 @@ impl<'a> Pair<'a> {
         kernel.take_resource_down();
         (0..2).for_each(|number| kernel.set_disk_size(number, DISK_MIB << 20));
         kernel.sh("rm -f /var/lib/drbd/*; rm -f /run/helper.*; dmesg -c > /dev/null");
-        // `down` is back before its kernel has closed the disk; without `-f` this opens it as drbdmeta does, for itself.
+        // `down` returns before the kernel has closed the disk. Without `-f`, blkdiscard opens it exclusively, like
+        // drbdmeta.
         until("the kernel has let go of its disks", LONG, || {
             let emptied = kernel.try_sh("/usr/sbin/blkdiscard /dev/vda && /usr/sbin/blkdiscard /dev/vdb");
             if emptied.exit == 0 { Ok(()) } else { Err(emptied.out) }
@@ -250,7 +251,7 @@ impl<'a> Pair<'a> {
         Self { lab, ours, text, kernels_file, folder }
     }
 
-    /// As `new`; metadata is made, both are up and connected.
+    /// Like `new`, then creates metadata, brings both nodes up, and waits until they connect.
     pub(crate) fn connected(lab: &'a mut Lab, options: &Options) -> Self {
         let mut pair = Self::new(lab, options);
         pair.create_md();
@@ -259,7 +260,7 @@ impl<'a> Pair<'a> {
         pair
     }
 
-    /// Connected, in sync without a resync, and that side is Primary.
+    /// Returns a connected, in-sync pair with `primary` promoted. The initial resync is skipped.
     pub(crate) fn serving(lab: &'a mut Lab, options: &Options, primary: Side) -> Self {
         let pair = Self::connected(lab, options);
         pair.serve(primary);
@@ -270,7 +271,7 @@ impl<'a> Pair<'a> {
         self.wait("connected", |ours, theirs| ours.starts_with("Connected") && theirs.connection == "Connected");
     }
 
-    /// Two blank disks that are up are declared equal by that side, which is Primary then.
+    /// Skips the initial resync of two blank disks from `primary`, and promotes it.
     pub(crate) fn serve(&self, primary: Side) {
         self.wait_connected();
         self.act(primary, "new-current-uuid --clear-bitmap data/0");
@@ -282,12 +283,12 @@ impl<'a> Pair<'a> {
         self.lab.kernel()
     }
 
-    /// For files of a scenario.
+    /// Returns a directory for the scenario's files.
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// The machine loses its power and comes back; its resource is down.
+    /// Power-cycles the kernel's VM. Its resource is down afterwards.
     pub(crate) fn pull_the_plug(&mut self) {
         self.lab.pull_the_plug();
         self.kernel().put("/etc/drbd.conf", self.text.as_bytes());
@@ -304,7 +305,7 @@ impl<'a> Pair<'a> {
         self.kernel().sh("drbdadm up data");
     }
 
-    /// Of a resource that is down, the connection is `Unconfigured`.
+    /// Returns the kernel's state. If the resource is down, the connection is `Unconfigured`.
     pub(crate) fn kernel_state(&self) -> KernelState {
         let text = self.kernel().sh("cat /proc/drbd");
         parse_state(&text).unwrap_or(KernelState {
@@ -316,7 +317,7 @@ impl<'a> Pair<'a> {
         })
     }
 
-    /// Waits until it is so; ours is given as `CONNECTION ROLE DISK/PEER-DISK`.
+    /// Waits until `holds` accepts both states. shimai's is passed as `CONNECTION ROLE DISK/PEER-DISK`.
     pub(crate) fn wait(&self, what: &str, holds: impl Fn(&str, &KernelState) -> bool) {
         until(what, LONG, || {
             let (ours, theirs) = (self.our_state(), self.kernel_state());
@@ -337,7 +338,7 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// Connected, UpToDate, and nothing is under way on either side.
+    /// Waits until both nodes are connected, UpToDate and idle.
     pub(crate) fn wait_in_sync(&self) {
         self.ours.wait("in sync and quiet", LONG, |status| is_in_sync(status) && is_quiet(status));
         self.wait("in sync on both", |_, theirs| {
@@ -345,21 +346,21 @@ impl<'a> Pair<'a> {
         });
     }
 
-    /// The disks below both grow, or shrink, while they are in use.
+    /// Resizes both backing disks while they are in use.
     pub(crate) fn set_disk_sizes(&self, mebibytes: u64) {
         let file = fs::File::options().write(true).open(&self.ours.disks[0]).expect("our disk");
         file.set_len(mebibytes << 20).expect("a sparse file can have any size");
         self.kernel().set_disk_size(0, mebibytes << 20);
     }
 
-    /// Sectors of the volume: ours, the kernel's.
+    /// Returns the volume's size in sectors, on shimai and on the kernel.
     pub(crate) fn sizes(&self) -> [u64; 2] {
-        // A Secondary's device cannot be opened.
+        // Use sysfs, because a Secondary's device cannot be opened.
         let kernels = self.kernel().sh("cat /sys/block/drbd0/size");
         [self.ours.status().volumes[0].size_sectors, kernels.trim().parse().expect("a number")]
     }
 
-    /// Waits until both have that size.
+    /// Waits until the volume has `sectors` sectors on both nodes.
     pub(crate) fn wait_sizes(&self, sectors: u64) {
         until("both have the new size", LONG, || match self.sizes() {
             sizes if sizes == [sectors; 2] => Ok(()),
@@ -367,7 +368,7 @@ impl<'a> Pair<'a> {
         });
     }
 
-    /// The file below that side's disk.
+    /// Returns the backing file of the disk of `side`.
     pub(crate) fn file(&self, side: Side) -> PathBuf {
         match side {
             Side::Ours => self.ours.disks[0].clone(),
@@ -375,12 +376,13 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// Waits for that, and compares the data areas byte for byte. The kernel has had nothing to complain about.
+    /// Waits until the pair is in sync, then asserts that the data is identical and that the kernel logged none of
+    /// `COMPLAINTS`.
     pub(crate) fn assert_identical(&self) {
         self.assert_identical_despite(&[]);
     }
 
-    /// The same, if the kernel has had nothing else to complain about.
+    /// Like `assert_identical`, but ignores kernel log lines that contain one of `excused`.
     pub(crate) fn assert_identical_despite(&self, excused: &[&str]) {
         self.wait_in_sync();
         let log = self.kernel().sh("dmesg");
@@ -402,7 +404,7 @@ impl<'a> Pair<'a> {
         self.act(side, "secondary data");
     }
 
-    /// A verb that both know, which must succeed.
+    /// Runs an admin command on `side` with `shimai` or `drbdadm`, and asserts success.
     pub(crate) fn act(&self, side: Side, words: &str) {
         match side {
             Side::Ours => _ = self.ours.ok(&words.split(' ').collect::<Vec<_>>()),
@@ -410,7 +412,7 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// Writes bytes on that side's device.
+    /// Writes and flushes `bytes` through the device of `side`.
     pub(crate) fn write(&self, side: Side, offset: u64, bytes: &[u8]) {
         match side {
             Side::Ours => {
@@ -419,7 +421,7 @@ impl<'a> Pair<'a> {
             }
             Side::Kernels => {
                 self.kernel().put("/run/bytes", bytes);
-                // One request, if it can be.
+                // Use a single request if the offset is aligned.
                 let unit = if offset.is_multiple_of(bytes.len() as u64) { bytes.len() } else { 512 };
                 let seek = offset / unit as u64;
                 let words = format!("if=/run/bytes of={DEVICE} bs={unit} seek={seek} oflag=direct conv=notrunc,fsync");
@@ -428,7 +430,7 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// Reads bytes of that side's device.
+    /// Reads through the device of `side`.
     pub(crate) fn read(&self, side: Side, offset: u64, length: usize) -> Vec<u8> {
         match side {
             Side::Ours => self.export().read(offset, length as u32).expect("it is Primary").to_vec(),
@@ -440,7 +442,7 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// Waits until that side has lost the other one.
+    /// Waits until `side` has noticed that its peer is disconnected.
     pub(crate) fn wait_parted(&self, side: Side) {
         self.wait(&format!("{side} has noticed the loss"), |ours, theirs| {
             let state = if side == Side::Ours { ours } else { &theirs.connection };
@@ -448,12 +450,12 @@ impl<'a> Pair<'a> {
         });
     }
 
-    /// The first volume of ours, for an NBD client.
+    /// Opens shimai's first volume over NBD.
     pub(crate) fn export(&self) -> Nbd {
         Nbd::open(&self.ours.nbd_socket(), RESOURCE).expect("it is Primary")
     }
 
-    /// Packets are lost in both directions until `heal`.
+    /// Drops packets in both directions until `heal`.
     pub(crate) fn cut(&self) {
         for chain in ["INPUT", "OUTPUT"] {
             let end = if chain == "INPUT" { "-i" } else { "-o" };
@@ -461,14 +463,14 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// What that side sends to its peer is lost until `heal`; its clients are served.
+    /// Drops the replication packets that `side` sends, until `heal`. Client traffic still passes.
     pub(crate) fn lose_packets_of(&self, side: Side) {
         let chain = if side == Side::Ours { "OUTPUT" } else { "INPUT" };
         let rule = format!("-w -A {chain} -p tcp -m multiport --ports {PORT} -j DROP");
         run(inside(&self.lab.namespace, "iptables").args(rule.split(' ')));
     }
 
-    /// To our daemon, or to the emulator.
+    /// Sends a signal to shimaid or to QEMU.
     pub(crate) fn signal(&self, side: Side, which: Signal) {
         match side {
             Side::Ours => self.ours.signal(which),
@@ -499,7 +501,8 @@ fn ip(arguments: &[&str]) {
     run(tool("ip").args(arguments));
 }
 
-/// Of lines as `0: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----` and the counters below.
+/// Parses a `/proc/drbd` line like `0: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----` and its
+/// counters.
 fn parse_state(text: &str) -> Option<KernelState> {
     let begin = text.find(" 0: cs:")?;
     let text = text[begin..].trim_end();
@@ -516,12 +519,12 @@ fn parse_state(text: &str) -> Option<KernelState> {
     })
 }
 
-/// The usual options of these tests: disks of v08, which both can read.
+/// Returns the default options: v08 metadata, which both implementations read.
 pub(crate) fn options() -> Options {
     Options { formats: Format::BOTH_V08, ..Options::default() }
 }
 
-/// Bytes that are like no others.
+/// Returns `length` pseudo-random bytes from `seed`.
 pub(crate) fn bytes(seed: u64, length: usize) -> Vec<u8> {
     let mut dice = crate::harness::load::Dice::new(seed);
     (0..length.div_ceil(8)).flat_map(|_| dice.below(u64::MAX).to_le_bytes()).take(length).collect()

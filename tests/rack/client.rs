@@ -1,4 +1,5 @@
-//! A client that holds the volume to its promises. A request that fails is an error; a promise that is broken, a panic.
+//! A client that checks the volume's durability guarantees. A failed request returns an error, and a violated guarantee
+//! panics.
 
 use super::SECTOR;
 use super::promises::Promises;
@@ -9,14 +10,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-/// The extents of the activity log at whose beginning is written; the first one is left to fio.
+/// The activity log extents at whose start the client writes. Extent 0 is left to fio.
 const EXTENTS: Range<u64> = 1..7;
 const EXTENT_SECTORS: u64 = 8192;
-/// Sectors in each of them: few, so that writes meet.
+/// The number of sectors used per extent. It is small, so that writes overlap.
 const PLACE_SECTORS: u64 = 256;
 const REQUEST_SECTORS_MAX: u64 = 24;
 
-/// So many sectors from that one on, counted from the beginning of an extent.
+/// Returns the range of `count` sectors that starts `first` sectors into `extent`.
 pub(crate) fn sectors(extent: u64, first: u64, count: u64) -> Range<u64> {
     let first = extent * EXTENT_SECTORS + first;
     first..first + count
@@ -30,11 +31,11 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Something that a database might do.
+    /// Issues one random operation, as a database might: a batch of writes, a read, zeroes or a flush.
     pub(crate) fn work(&mut self, nbd: &mut Nbd, dice: &mut Dice) -> Result<(), String> {
         let mut draw = |extent| {
             let (first, count) = (dice.below(PLACE_SECTORS - REQUEST_SECTORS_MAX), 1 + dice.below(REQUEST_SECTORS_MAX));
-            // On a file FUA flushes everything, and little would be left to lose.
+            // Keep FUA rare: on a file it flushes everything, leaving little to lose.
             (sectors(extent, first, count), dice.below(100) == 0)
         };
         let writes: Vec<_> = EXTENTS.map(&mut draw).collect();
@@ -47,7 +48,7 @@ impl Client {
         }
     }
 
-    /// All at once, each with FUA or not; they do not overlap.
+    /// Sends all `writes` at once and waits for them. Each has a range and a FUA flag. They must not overlap.
     pub(crate) fn write(&mut self, nbd: &mut Nbd, writes: &[(Range<u64>, bool)]) -> Result<(), String> {
         let mut flying = BTreeMap::new();
         for (sectors, fua) in writes {
@@ -57,7 +58,7 @@ impl Client {
             flying.insert(nbd.begin_write(bytes(sectors).0, &payload, *fua)?, (sectors, self.begun, *fua));
         }
         let mut outcome = Ok(());
-        // Also after an error: what is left behind could land on a later write.
+        // Collect all replies even after an error, or a leftover write could overwrite a later one.
         for _ in writes {
             match nbd.reply()? {
                 (cookie, Ok(_)) => {
@@ -93,7 +94,7 @@ impl Client {
         Ok(())
     }
 
-    /// One copy by itself, whatever a resync would make of it.
+    /// Checks one backing disk directly, before any resync could repair it.
     pub(crate) fn judge_disk(&mut self, disk: &Path) {
         for sectors in places() {
             let (offset, length) = bytes(&sectors);

@@ -1,4 +1,4 @@
-//! A disk with a volatile cache, mounted over a file by FUSE. The kernel keeps nothing of it.
+//! A disk with a volatile write cache, mounted over a file with FUSE. It bypasses the kernel's page cache.
 
 use super::platter::Platter;
 use crate::harness::disks::wait_until_free;
@@ -12,19 +12,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How a disk behaves.
+/// The current fault mode of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Well,
-    /// Everything fails.
+    /// Every operation fails.
     Dead,
-    /// Writes find no room.
+    /// Writes fail with ENOSPC.
     Full,
-    /// The next flush fails and loses what it was to store, as Linux does; the one after it succeeds.
+    /// The next flush fails and loses the cached writes, as on Linux. The one after it succeeds.
     FailsFlush,
-    /// Nothing is answered.
+    /// Every operation hangs.
     Stalled,
-    /// So many more flushes are done; before the next one it stalls.
+    /// The disk completes this many more flushes, and stalls at the next.
     StallsAfter(u32),
 }
 
@@ -37,7 +37,7 @@ struct State {
 #[derive(Clone)]
 struct Shared(Arc<(Mutex<State>, Condvar)>);
 
-/// To be dropped before its users and its folder.
+/// A mounted disk with a volatile cache. It must be dropped before its users and its directory.
 pub(crate) struct Disk {
     shared: Shared,
     path: PathBuf,
@@ -45,7 +45,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Takes the place of a file, with its contents.
+    /// Mounts the disk over the file `path`, starting with that file's contents.
     pub(crate) fn over(path: &Path, seed: u64) -> Self {
         let platter = Platter::new(std::fs::read(path).expect("the file is there"));
         let state = State { platter, health: Health::Well, dice: Dice::new(seed) };
@@ -67,7 +67,8 @@ impl Disk {
         self.shared.0.1.notify_all();
     }
 
-    /// Its user has been sent SIGKILL: nothing more of that is done, and the cache is lost. How many sectors went back.
+    /// Simulates a power loss after the disk's user was sent SIGKILL: pending I/O fails and the cache is lost. Returns
+    /// the number of reverted sectors.
     pub(crate) fn lose_power(&self) -> u64 {
         self.set(Health::Dead);
         wait_until_free(&self.path);
@@ -80,7 +81,7 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         self.set(Health::Well);
-        // Who has it open is served until it ends.
+        // Unmount lazily, so that open files keep working until they are closed.
         let _ = output(tool("fusermount3").args(["-u", "-z"]).arg(&self.path));
     }
 }
@@ -90,7 +91,7 @@ impl Shared {
         self.0.0.lock().expect("nobody panics with it")
     }
 
-    /// When it answers again, and unless it is dead.
+    /// Waits while the disk is stalled, then locks its state. Fails with EIO if the disk is dead.
     fn working(&self) -> Result<MutexGuard<'_, State>, Errno> {
         let state = self.0.1.wait_while(self.state(), |state| state.health == Health::Stalled);
         state.ok().filter(|state| state.health != Health::Dead).ok_or(Errno::EIO)

@@ -1,4 +1,4 @@
-//! What can go wrong, in which order, and for how long.
+//! The faults of the torture tests, with their order and duration.
 
 use super::disk::Health;
 use super::faketime;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// For how long a fault lasts, at most: long enough for a takeover, and often shorter.
+/// The longest duration of a fault, enough for a failover. Most faults are shorter.
 const TROUBLE_MS: u64 = 4000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,13 +21,13 @@ pub(crate) enum Fault {
     Cut,
     OneWayCut,
     Disk(Health),
-    /// The daemon gets no more memory than it has.
+    /// The daemon cannot allocate more memory.
     MemoryLimit,
-    /// Its calendar jumps by up to a day.
+    /// The daemon's wall clock jumps by up to a day.
     ClockShift,
 }
 
-/// Those that lose a cache come first.
+/// All faults. Those that lose a write cache come first.
 pub(crate) const FAULTS: [Fault; 12] = [
     Fault::PowerLoss,
     Fault::SitePowerLoss,
@@ -43,7 +43,8 @@ pub(crate) const FAULTS: [Fault; 12] = [
     Fault::ClockShift,
 ];
 
-/// Has the `first` ones suffered, then any until the time is over. Says how many of each, and in which time.
+/// Calls `suffer` with the faults in `first`, then with random ones until `length` has passed. Returns a summary of
+/// counts and time.
 pub(crate) fn inflict(first: &[Fault], seed: u64, length: Duration, mut suffer: impl FnMut(Fault)) -> String {
     let (mut dice, begun) = (Dice::new(seed << 32), Instant::now());
     let more = std::iter::repeat_with(|| FAULTS[dice.below(FAULTS.len() as u64) as usize]);
@@ -63,7 +64,7 @@ fn calendar(node: &Node) -> PathBuf {
     node.folder.join("calendar")
 }
 
-/// Before its daemon is started.
+/// Sets a node up with an adjustable wall clock. Call it before the daemon starts.
 pub(crate) fn give_calendar(node: &mut Node) {
     set_calendar(node, 0);
     node.environment.extend([
@@ -82,7 +83,7 @@ fn set_calendar(node: &Node, hours: i64) {
     shimai::io::files::replace(&calendar(node), format!("{hours:+}h\n").as_bytes()).expect("the folder is ours");
 }
 
-/// `bytes`: a number, or `unlimited`.
+/// Limits the daemon's address space to `bytes`, a number or `unlimited`.
 pub(crate) fn limit_memory(node: &Node, bytes: &str) {
     let process = node.process().to_string();
     let is_set = output(tool("prlimit").args(["--pid", &process, &format!("--as={bytes}:")])).status.success();

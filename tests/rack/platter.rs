@@ -1,13 +1,13 @@
-//! A disk's bytes, and what a loss of power may make of them.
+//! The contents of a volatile disk, and their possible states after a power loss.
 
 use super::SECTOR;
 use crate::harness::load::Dice;
 use std::collections::BTreeMap;
 
 pub(super) struct Platter {
-    /// What reads return.
+    /// The current contents, as reads return them.
     pub(super) bytes: Vec<u8>,
-    /// By sector: all that it has held since the last flush and before its last write, the oldest first.
+    /// For each sector, its overwritten versions since the last flush, oldest first.
     former: BTreeMap<usize, Vec<Vec<u8>>>,
 }
 
@@ -27,7 +27,8 @@ impl Platter {
         self.former.clear();
     }
 
-    /// All that was not flushed is lost, or none of it, or each sector holds any of its versions. How many sectors went back.
+    /// Simulates cache loss: all unflushed writes are lost, or none, or each sector gets a random version. Returns the
+    /// number of reverted sectors.
     pub(super) fn lose_cache(&mut self, dice: &mut Dice) -> u64 {
         let (manner, mut count) = (dice.below(4), 0);
         for (sector, versions) in std::mem::take(&mut self.former) {

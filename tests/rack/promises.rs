@@ -1,15 +1,16 @@
-//! What each sector may hold, by what a client was told and has read. Writes have numbers; zeroes are number 0.
+//! Tracks the legal contents of each sector, from the client's acknowledgements and reads. Writes are numbered, and
+//! zeroes are number 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
-    /// The last write that was acknowledged, and later ones whose outcome is unknown. A sector that is not here has zeroes.
+    /// For each sector, the last acknowledged write and later ones with unknown outcome. An absent sector holds zeroes.
     legal: BTreeMap<u64, BTreeSet<u64>>,
-    /// What was replaced by writes that nobody has flushed.
+    /// For each sector, the writes that were overwritten by unflushed ones.
     replaced: BTreeMap<u64, BTreeSet<u64>>,
-    /// What was acknowledged or read last.
+    /// For each sector, the write last acknowledged or read.
     latest: BTreeMap<u64, u64>,
 }
 
@@ -22,7 +23,7 @@ impl Promises {
         sectors.for_each(|sector| _ = self.legal(sector).insert(number));
     }
 
-    /// No other write of these sectors is under way.
+    /// Records the acknowledgement of write `number`. No other write to these sectors may be in flight.
     pub(crate) fn acknowledge(&mut self, sectors: Range<u64>, number: u64, is_durable: bool) {
         for sector in sectors {
             self.latest.insert(sector, number);
@@ -34,18 +35,20 @@ impl Promises {
         }
     }
 
-    /// A flush has ended, beside which nothing was under way.
+    /// Records a completed flush. No other request may have been in flight with it.
     pub(crate) fn flush(&mut self) {
         self.replaced.clear();
     }
 
-    /// Every copy has lost its power at once. The loss of one excuses nothing.
+    /// Allows unflushed writes to be lost, after all copies lost power at once. The loss of a single copy excuses
+    /// nothing.
     pub(crate) fn excuse_unflushed(&mut self) {
         self.latest.clear();
         std::mem::take(&mut self.replaced).into_iter().for_each(|(sector, former)| self.legal(sector).extend(former));
     }
 
-    /// A client has read this: what was there before does not come back. But zeroes may, as those of another write.
+    /// Records that a read returned write `found`, so the previous contents may not reappear. Zeroes still may, because
+    /// another write can produce them.
     pub(crate) fn witness(&mut self, sector: u64, found: u64) {
         if let Some(former) = self.latest.insert(sector, found).filter(|former| ![0, found].contains(former)) {
             self.legal(sector).remove(&former);
@@ -53,7 +56,7 @@ impl Promises {
         }
     }
 
-    /// `found`: `None` if it is nobody's.
+    /// Checks that `sector` may hold write `found`. `None` means data that matches no write.
     pub(crate) fn judge(&mut self, sector: u64, found: Option<u64>) -> Result<(), String> {
         let is_unflushed = self.replaced.get(&sector).zip(found).is_some_and(|(former, found)| former.contains(&found));
         match self.legal(sector) {

@@ -1,5 +1,4 @@
-//! One node's side of a captured conversation, line by line, and the resource that it fits: the one that stands where the
-//! other node stood.
+//! One node's packets from a capture, and the settings and disks for a resource that takes its peer's place.
 
 use bytes::{Bytes, BytesMut};
 use shimai::metadata::flags::DeviceFlags;
@@ -17,25 +16,25 @@ use crate::capture::{Flow, agreement, flows, stream_of};
 use crate::disk::Disk;
 use crate::host::settings;
 
-/// Of the machines that were captured.
+/// The disk size of the captured nodes.
 const DISK_BYTES: u64 = 64 << 20;
 
 const INITIAL_DATA: u16 = Command::InitialData.number();
 const INITIAL_META: u16 = Command::InitialMeta.number();
 
-/// One packet.
+/// One captured packet.
 #[derive(Clone)]
 pub(crate) struct Line {
-    /// Of which pair of sockets it came by, counted from 0.
+    /// The index of the connection that carried it, from 0.
     pub(crate) link: usize,
     pub(crate) stream: Stream,
-    /// As `Command` numbers it.
+    /// The packet's command number, as in `Command`.
     pub(crate) command: u16,
     pub(crate) bytes: Bytes,
     frame: usize,
 }
 
-/// The first line of a stream.
+/// Returns the initial packet of a stream.
 fn opening(stream: Stream, link: usize, frame: usize) -> Line {
     let (command, packet) = match stream {
         Stream::Data => (INITIAL_DATA, Packet::InitialData),
@@ -46,22 +45,22 @@ fn opening(stream: Stream, link: usize, frame: usize) -> Line {
     Line { link, stream, command, bytes: bytes.freeze(), frame }
 }
 
-/// What one node said.
+/// All packets that one node sent in a capture.
 pub(crate) struct Conversation {
     pub(crate) name: String,
     pub(crate) version: u32,
     pub(crate) features: Features,
     pub(crate) lines: Vec<Line>,
-    /// What the other one said of its disks at first.
+    /// The initial UUIDs of the other node's volumes. `disks` has their states.
     uuids: Vec<Uuids>,
     disks: Vec<DiskState>,
-    /// What both have agreed upon.
+    /// The protocol settings that both nodes agreed on.
     protocol: Protocol,
 }
 
 impl Conversation {
-    /// Node 0 or 1 in the order in which they began to speak. Nobody is asked for a secret: that would be another one each
-    /// time.
+    /// Reads the packets of `node` (0 or 1, in order of first appearance). Authentication packets are dropped, because
+    /// the challenge differs on every run.
     pub(crate) fn of(file: &str, node: usize) -> Self {
         let flows = flows(file);
         let (version, features) = agreement(&flows);
@@ -99,7 +98,7 @@ impl Conversation {
         conversation
     }
 
-    /// A node that accepted a stream and never said a word on it opens it here.
+    /// Adds an initial packet for a meta stream on which this node never sent anything.
     fn add_silent_streams(&mut self) {
         let lines = |stream| self.lines.iter().filter(move |line| line.stream == stream);
         let is_silent = |line: &&Line| lines(Stream::Meta).all(|meta| meta.link != line.link);
@@ -152,7 +151,7 @@ impl Conversation {
         self.lines.append(&mut lines);
     }
 
-    /// The node in whose place we are says what it has.
+    /// Records the initial UUIDs and disk states of the node that the test replaces.
     fn note(&mut self, volume: VolumeNumber, packet: &Packet) {
         let number = usize::from(volume.0);
         match packet {
@@ -164,7 +163,7 @@ impl Conversation {
         }
     }
 
-    /// Settings with which the two can agree.
+    /// Returns settings that are compatible with the captured node.
     pub(crate) fn settings(&self) -> Settings {
         let mut settings = settings(0, self.uuids.len() as u16);
         let (peer, common) = (&mut settings.peers[0], &self.protocol);
@@ -175,7 +174,7 @@ impl Conversation {
         settings
     }
 
-    /// Disks that say what that node's disks said.
+    /// Returns disks with the UUIDs and states of the replaced node.
     pub(crate) fn disks(&self) -> Vec<Disk> {
         let disk = |(uuids, state): (&Uuids, &DiskState)| {
             Disk::formatted(DISK_BYTES, |superblock: &mut Superblock, layout: &Layout| {

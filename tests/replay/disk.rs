@@ -1,4 +1,4 @@
-//! A disk in memory: large, and only what was written to it takes room.
+//! A sparse in-memory disk.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use shimai::replica::action::DiskOperation;
 const PAGE: u64 = 4096;
 static ZEROES: [u8; PAGE as usize] = [0; PAGE as usize];
 
-/// What does not stand here reads as zeroes.
+/// A sparse in-memory disk. Pages that are not stored read as zeroes.
 #[derive(Clone)]
 pub struct Disk {
     bytes: u64,
@@ -20,7 +20,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// With fresh metadata of version 8 at its end; `change` has the last word on it.
+    /// Creates a disk with fresh internal v08 metadata, after `change` has edited the superblock.
     ///
     /// # Panics
     /// If the disk is too small.
@@ -37,7 +37,7 @@ impl Disk {
         disk
     }
 
-    /// With the metadata of another one of the same size.
+    /// Replaces the metadata with that of `other`, which has the same size.
     pub fn with_metadata_of(mut self, other: &Self) -> Self {
         let layout = Layout::compute(Format::V08, Placement::Internal, self.bytes, 1, Striping::default());
         let start = layout.expect("the disk is large enough").usable_sectors * SECTOR_BYTES;
@@ -46,12 +46,12 @@ impl Disk {
         self
     }
 
-    /// How large it is.
+    /// Returns the size in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Does it at once; what a read returns.
+    /// Performs `operation` immediately. Returns the data of a read, or no bytes.
     ///
     /// # Panics
     /// If the operation goes beyond the end.
@@ -65,10 +65,10 @@ impl Disk {
         Bytes::new()
     }
 
-    /// What stands there.
+    /// Reads `bytes` bytes at `offset`.
     ///
     /// # Panics
-    /// If that is beyond the end.
+    /// If the range is beyond the end.
     pub fn get(&self, offset: u64, bytes: u64) -> Bytes {
         self.check(offset, bytes);
         let mut found = BytesMut::with_capacity(bytes as usize);
@@ -81,10 +81,10 @@ impl Disk {
         found.freeze()
     }
 
-    /// Something else stands there.
+    /// Writes `from` at `offset`.
     ///
     /// # Panics
-    /// If that is beyond the end.
+    /// If the range is beyond the end.
     pub fn put(&mut self, offset: u64, mut from: &[u8]) {
         self.check(offset, from.len() as u64);
         for (page, range) in pieces(offset, from.len() as u64) {
@@ -111,7 +111,7 @@ impl Disk {
         assert!(offset.checked_add(bytes).is_some_and(|end| end <= self.bytes), "the resource stays on its disk");
     }
 
-    /// The first byte in which two disks differ, below an end.
+    /// Returns the first offset below `end` at which the two disks differ.
     pub fn first_difference(&self, other: &Self, end: u64) -> Option<u64> {
         let pages = self.pages.keys().chain(other.pages.keys()).filter(|page| **page * PAGE < end);
         let differ = |page: u64| {
@@ -123,7 +123,7 @@ impl Disk {
     }
 }
 
-/// Which part of which page.
+/// Splits a byte range into (page number, range within the page).
 fn pieces(offset: u64, bytes: u64) -> impl Iterator<Item = (u64, std::ops::Range<usize>)> {
     let end = offset + bytes;
     (offset / PAGE..end.div_ceil(PAGE)).map(move |page| {

@@ -1,4 +1,4 @@
-//! What becomes of a line before it is said.
+//! Random mutations of captured packets.
 
 use bytes::{Bytes, BytesMut};
 use shimai::wire::framing::Stream;
@@ -6,25 +6,25 @@ use shimai::wire::framing::Stream;
 use crate::conversation::Line;
 use crate::rng::Rng;
 
-/// A command that may be skipped, and one that may not.
+/// An unknown command in the optional range. `UNKNOWN_MANDATORY` is one that may not be skipped.
 const UNKNOWN_OPTIONAL: u16 = 0x1f3;
 const UNKNOWN_MANDATORY: u16 = 0x7e;
 
-/// What is said instead of a line.
+/// An action that replaces sending a captured packet.
 pub(crate) enum Saying {
-    /// These bytes on that stream.
+    /// Send these bytes on this stream.
     Bytes(Stream, Bytes),
-    /// Nothing, now; the line itself after so many others.
+    /// Send the packet after this many others.
     Later(u64),
-    /// Only its beginning, and the socket ends.
+    /// Send only this prefix, then close the socket.
     Cut(Bytes),
-    /// The socket ends.
+    /// Close the socket.
     Close,
-    /// Both do, and everything begins anew.
+    /// Close both sockets and restart the replay.
     Again,
 }
 
-/// Changes a line at random; `others` are lines of the same header from anywhere.
+/// Applies a random mutation to a packet. `others` are packets with the same header format that may be injected.
 pub(crate) fn harm(rng: &mut Rng, line: &Line, others: &[&Line]) -> Vec<Saying> {
     let say = |bytes| Saying::Bytes(line.stream, bytes);
     let as_it_is = || Saying::Bytes(line.stream, line.bytes.clone());
@@ -52,7 +52,7 @@ pub(crate) fn harm(rng: &mut Rng, line: &Line, others: &[&Line]) -> Vec<Saying> 
     }
 }
 
-/// Where a header has its parts: volume, command, length, and where the body begins. As `wire::framing` draws it.
+/// The offsets of the volume, command, length and body in a packet, as in `wire::framing`.
 struct Places {
     volume: Option<usize>,
     command: usize,
@@ -87,7 +87,7 @@ pub(crate) fn with_command(line: &Line, command: u16) -> Bytes {
     changed(line, |bytes, places| bytes[places.command..places.command + 2].copy_from_slice(&command.to_be_bytes()))
 }
 
-/// Some bytes of the fixed part, or anywhere.
+/// Corrupts a few bytes, in the first 40 of the body or anywhere in it.
 fn with_noise(rng: &mut Rng, line: &Line) -> Bytes {
     changed(line, |bytes, places| {
         let body = &mut bytes[places.body..];
@@ -106,7 +106,7 @@ fn with_noise(rng: &mut Rng, line: &Line) -> Bytes {
     })
 }
 
-/// A little more, a little less, none, or as much as can be said.
+/// Corrupts the length field: slightly larger or smaller, zero, the maximum, or one flipped bit.
 fn with_length(rng: &mut Rng, line: &Line) -> Bytes {
     let change = rng.below(5);
     let step = rng.within(1, 16) as u32;

@@ -1,7 +1,7 @@
-//! The played peer goes, a real one comes, and everything must come right: both machines run on one clock until they are in
-//! sync.
+//! Checks recovery after a replay: a real peer replaces the scripted one, and both state machines run on one clock
+//! until they are in sync.
 //!
-//! The real one has what we have on our disk, and holds it for good: so it is not a third opinion about whose data counts.
+//! The real peer starts with an UpToDate copy of the tested node's disk, so it adds no third version of the data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use crate::disk::Disk;
 use crate::host::{Host, settings};
 use crate::puppet::Scene;
 
-/// How long it may take.
+/// The limit in simulated time for each recovery step.
 const PATIENCE: Duration = Duration::from_secs(240);
 
-/// Why a node stays alone until an operator has looked, in words of the reason that it gives. After whatever else ends a
-/// connection it comes back by itself.
+/// The reasons for which a node may stay StandAlone until an operator acts. After any other disconnect it must
+/// reconnect by itself.
 const FOR_OPERATORS: &[&str] = &[
-    // Whose wish it was.
+    // The operator's request.
     "disconnected by the operator",
-    // Whose data counts.
+    // Conflicts over which data is valid.
     "Split-Brain detected but unresolved",
     "Unrelated data",
     "I shall become SyncTarget, but I am primary",
@@ -36,7 +36,7 @@ const FOR_OPERATORS: &[&str] = &[
     "the states of the two nodes conflict",
     "dry-run connect",
     "so its data cannot be discarded",
-    // Options, disks and versions that would be as different the next time.
+    // Mismatched options, disks and versions, which a retry would not fix.
     "the same on both nodes",
     "Different verify-alg settings",
     "Different csums-alg settings",
@@ -50,7 +50,7 @@ const FOR_OPERATORS: &[&str] = &[
     "Unexpected meta packet",
 ];
 
-/// Sees to it that a machine that has been told anything is in sync again, and has lost nothing.
+/// Asserts that, whatever packets the node has received, it gets in sync with a real peer and has lost no data.
 pub(crate) fn heal(mut scene: Scene) {
     scene.leave();
     end_solitude(&mut scene.host);
@@ -67,7 +67,7 @@ pub(crate) fn heal(mut scene: Scene) {
     pair.is_equal(&scene);
 }
 
-/// An operator connects a node that stays alone for a reason of that list. Every other one looks for its peer by itself.
+/// Reconnects a StandAlone node as an operator would, and asserts that its reason is in `FOR_OPERATORS`.
 fn end_solitude(host: &mut Host) {
     let peer = host.resource.status(host.now).peers.remove(0);
     if peer.connection != ConnectionState::StandAlone {
@@ -78,10 +78,10 @@ fn end_solitude(host: &mut Host) {
     host.command(Command::Connect { discard_my_data: false, without_undo: false });
 }
 
-/// The machine and the peer that has come.
+/// The real peer, and its connections to the tested node.
 struct Pair {
     peer: Host,
-    /// Sockets of the machine, and the peer's other ends.
+    /// Maps each socket of the tested node to the peer's end.
     cables: BTreeMap<SocketId, SocketId>,
     volumes: usize,
 }
@@ -99,7 +99,8 @@ impl Pair {
         }
         scene.pass(Duration::from_secs(3));
         if (0..volumes).any(|volume| scene.host.resource.superblock(volume).is_none()) {
-            // Without a disk it has served data of a generation that the peer made up: the disk is refused until it ends.
+            // While diskless, the node served a generation that the scripted peer invented. It refuses its disk until
+            // it restarts.
             scene.restart();
         }
         let host = &mut scene.host;
@@ -156,7 +157,7 @@ impl Pair {
         })
     }
 
-    /// Runs until it is so.
+    /// Runs both nodes until `is_so` returns true, and panics after `PATIENCE`.
     fn until(&mut self, scene: &mut Scene, what: &str, is_so: impl Fn(&Self, &Scene) -> bool) {
         let end = scene.host.now + PATIENCE;
         let mut log = Vec::new();
@@ -183,7 +184,7 @@ impl Pair {
         }
     }
 
-    /// Everything that has been said arrives.
+    /// Delivers all pending connections, data and closes in both directions.
     fn carry(&mut self, scene: &mut Scene) {
         loop {
             while scene.host.dials > 0 {
@@ -230,7 +231,7 @@ impl Pair {
         self.cables.iter().find(|(_, other)| **other == theirs).map(|(ours, _)| *ours)
     }
 
-    /// Both disks hold the same, and nothing that nobody has put there.
+    /// Asserts that both disks are identical and hold only data that was legitimately written.
     fn is_equal(&self, scene: &Scene) {
         assert_eq!(self.peer.resource.role(), Role::Secondary);
         for volume in 0..self.volumes {

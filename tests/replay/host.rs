@@ -1,7 +1,8 @@
-//! A host for one resource: disks in memory that answer at once, sockets that take everything, and a clock.
+//! A test host for one resource: in-memory disks that complete immediately, sockets that never block, and a simulated
+//! clock.
 //!
-//! After each event the resource checks its own laws. Who stands at the other end of the sockets is not the host's business:
-//! what the resource says waits in [`Host::said`].
+//! The resource's invariants are checked after each event. The host does not model the peer: the resource's output
+//! waits in [`Host::said`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,36 +18,36 @@ use shimai::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSe
 
 use super::disk::Disk;
 
-/// How many events may follow from one: more would be a machine that talks to itself.
+/// The most events that one event may cause. More indicate an endless loop.
 const ECHOES_MAX: usize = 100_000;
 
-/// The resource and its surroundings.
+/// A resource with its simulated disks, sockets and clock.
 pub struct Host {
-    /// The machine.
+    /// The state machine under test.
     pub resource: Resource,
-    /// Of each volume.
+    /// The disk of each volume.
     pub disks: Vec<Disk>,
-    /// The time.
+    /// The simulated time.
     pub now: Instant,
-    /// What the resource has said, in order, and on which socket. Who does not want to hear it clears it.
+    /// The bytes that the resource has sent, in order, with their sockets. The caller drains it.
     pub said: VecDeque<(SocketId, Bytes)>,
     /// Sockets that the resource has closed, and how.
     pub closed: VecDeque<(SocketId, Closing)>,
-    /// Whether somebody is there when the resource dials. If so the dial waits in `dials` for [`Host::dialled`].
+    /// If true, the resource's connection attempts wait in `dials` for [`Host::dialled`]. Otherwise they fail.
     pub is_reachable: bool,
-    /// Dials that wait.
+    /// The number of pending connection attempts.
     pub dials: u32,
-    /// Requests, in order. Who does not want to know them clears them.
+    /// The submitted I/O requests, in order. The caller drains it.
     pub asked: Vec<Request>,
-    /// Requests without an answer.
+    /// The I/O requests that have no reply yet, by id.
     pub waiting: BTreeMap<u64, Request>,
-    /// Answers to requests, with the request, in order.
+    /// The completed I/O requests with their results, in order.
     pub replies: Vec<(Request, Result<Vec<Bytes>, RequestError>)>,
-    /// Answers to commands.
+    /// The results of admin commands, by id.
     pub answers: BTreeMap<u64, Result<(), String>>,
-    /// What the resource has logged. Who does not read it clears it.
+    /// The resource's log messages. The caller drains it.
     pub log: Vec<(LogLevel, String)>,
-    /// What disks were given, in order, if somebody wants to know.
+    /// If `Some`, records all disk operations in order.
     pub journal: Option<Vec<DiskOperation>>,
     settings: Settings,
     events: VecDeque<Event>,
@@ -60,12 +61,12 @@ pub struct Host {
 struct Socket {
     /// Bytes that the resource has sent.
     sent: u64,
-    /// Bytes that it does not want yet; `Some` while it says so.
+    /// Received bytes that are queued while the resource throttles this socket. `None` if it does not.
     held_back: Option<VecDeque<Bytes>>,
 }
 
 impl Host {
-    /// A resource with these disks, attached and looking for its peer.
+    /// Creates a resource with `disks` attached, which starts trying to connect.
     pub fn new(settings: Settings, disks: Vec<Disk>) -> Self {
         let mut host = Self {
             resource: Resource::new(settings.clone()),
@@ -92,7 +93,7 @@ impl Host {
         host
     }
 
-    /// The process dies and another one begins with its disks.
+    /// Simulates a process crash and a restart with the same disks.
     pub fn restart(&mut self) {
         self.resource = Resource::new(self.settings.clone());
         self.sockets.clear();
@@ -109,18 +110,18 @@ impl Host {
         self.command(Command::Connect { discard_my_data: false, without_undo: false });
     }
 
-    /// With which it was made.
+    /// Returns the settings that the resource was created with.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// An operator has it read its configuration again: what the peer has changed since is ours again.
+    /// Runs `adjust` with the original settings, undoing any option changes made by the peer.
     pub fn adjust(&mut self) {
         let Settings { peers, volumes, handlers, suspend_without_data, .. } = self.settings.clone();
         self.command(Command::Adjust { peers, volumes, handlers, suspend_without_data });
     }
 
-    /// The volume's disk is there.
+    /// Attaches a volume's disk and returns the command's id.
     pub fn attach(&mut self, volume: usize) -> u64 {
         let bytes = self.disks[volume].bytes();
         let facts = DeviceFacts {
@@ -133,14 +134,14 @@ impl Host {
         self.command(Command::Attach { volume, facts })
     }
 
-    /// The peer connects; the socket's name.
+    /// Accepts a connection from the peer and returns its socket id.
     pub fn accept(&mut self) -> SocketId {
         let socket = self.open();
         self.handle(Event::Accepted { peer: 0, socket });
         socket
     }
 
-    /// A dial that waited has come through; the socket's name.
+    /// Completes a pending connection attempt and returns its socket id.
     pub fn dialled(&mut self) -> SocketId {
         self.dials -= 1;
         let socket = self.open();
@@ -160,7 +161,7 @@ impl Host {
         self.sockets.contains_key(&socket)
     }
 
-    /// Bytes of the peer. Ignored on a socket that has ended.
+    /// Delivers bytes from the peer. They are ignored if the socket is closed.
     pub fn receive(&mut self, socket: SocketId, bytes: Bytes) {
         match self.sockets.get_mut(&socket) {
             Some(Socket { held_back: Some(waiting), .. }) => waiting.push_back(bytes),
@@ -169,14 +170,14 @@ impl Host {
         }
     }
 
-    /// The peer goes away.
+    /// Closes a socket from the peer's side.
     pub fn close(&mut self, socket: SocketId) {
         if self.sockets.remove(&socket).is_some() {
             self.handle(Event::Closed { socket, reason: "the other end closed the connection".to_owned() });
         }
     }
 
-    /// Time passes in one step.
+    /// Advances the clock in one step, and fires the timer if it is due.
     pub fn wait(&mut self, duration: Duration) {
         self.now = self.now + duration;
         if self.resource.next_deadline().is_some_and(|deadline| deadline <= self.now) {
@@ -184,14 +185,15 @@ impl Host {
         }
     }
 
-    /// An operator asks for something; the command's name.
+    /// Submits an admin command and returns its id.
     pub fn command(&mut self, command: Command) -> u64 {
         self.next_name += 1;
         self.handle(Event::Command { id: CommandId(self.next_name), command });
         self.next_name
     }
 
-    /// An application asks for a block; beyond the end of the device it does not. What is written differs each time.
+    /// Submits an I/O request for `block`, unless it is beyond the device. `what` selects the kind and FUA. Every write
+    /// has unique data.
     pub fn request(&mut self, block: u64, what: u8) {
         let range = SectorRange { start: Sector(block * 8), sectors: 8 };
         let (start, fua) = (range.start, what & 8 != 0);
@@ -211,7 +213,7 @@ impl Host {
         }
     }
 
-    /// Handles an event and all that follows from it.
+    /// Handles an event and all events that it causes.
     pub fn handle(&mut self, event: Event) {
         self.events.push_back(event);
         let mut echoes = 0;
@@ -231,7 +233,7 @@ impl Host {
         }
     }
 
-    /// Whether the event is about a socket that has ended meanwhile.
+    /// True if the event is for a socket that has since been closed.
     fn is_stale(&self, event: &Event) -> bool {
         match event {
             Event::Received { socket, .. } | Event::Sent { socket, .. } => !self.sockets.contains_key(socket),
@@ -280,7 +282,7 @@ impl Host {
                 let bytes = self.disks[volume].bytes();
                 self.events.push_back(Event::Measured { volume, data_bytes: bytes, metadata_bytes: bytes });
             }
-            // Nothing is ever read back: no image is asked for.
+            // No undo snapshot is exported here, so stored data is never read back.
             Action::Store { ticket, .. } => self.events.push_back(Event::Stored { ticket, result: Ok(Bytes::new()) }),
             Action::ReleaseDisk { .. }
             | Action::NoteGeneration { .. }
@@ -300,10 +302,10 @@ impl Host {
     }
 }
 
-/// A resource of so many volumes that hurries.
+/// Returns settings for `node` with `volumes` volumes, fast resync and quick reconnects.
 ///
 /// # Panics
-/// If the node's number is none.
+/// If `node` is not 0 or 1.
 pub fn settings(node: u8, volumes: u16) -> Settings {
     let name = |node: u8| ["alice", "bob"][usize::from(node)].to_owned();
     let id = |node| NodeId::new(node).expect("a node id");

@@ -1,14 +1,14 @@
-//! A kernel that has lost its manners: its captured conversations, changed at random, said to a live resource.
+//! Replays randomly mutated captures of kernel DRBD against a live resource.
 //!
-//! `tests/golden/data/wire` holds what two kernels said to each other. Here one side of such a conversation is said to the
-//! real machine, with lines left out, twice, late, of other conversations, changed in any byte, cut off; meanwhile applications
-//! and an operator want things of it. Nothing may panic or stand still; what sectors hold has been put there by somebody; a
-//! connection is given up with a reason; and afterwards, with a peer in its right mind, everything comes back by itself, except
-//! for what an operator must decide (`heal`).
+//! `tests/golden/data/wire` holds the traffic between two kernels. One side is sent to the real state machine, with
+//! packets dropped, duplicated, delayed, injected from other captures, corrupted or truncated, mixed with application
+//! I/O and admin commands. Nothing may panic or hang, every sector must hold legitimately written data, and every
+//! disconnect must log a reason. With a correct peer afterwards, the resource must recover by itself, except where an
+//! operator must decide (`heal`).
 //!
-//! `SHIMAI_REPLAY_RUNS` is how many conversations are changed, `SHIMAI_REPLAY_SEED` plays a single one.
+//! `SHIMAI_REPLAY_RUNS` sets the number of mutated replays, and `SHIMAI_REPLAY_SEED` runs a single one.
 //!
-//! Not here: bytes without any sense (`fuzz/`), two machines with faults around them (`tests/sim`).
+//! `fuzz/` covers arbitrary bytes, and `tests/sim` covers two nodes under injected faults.
 
 #[path = "../golden/capture.rs"]
 mod capture;
@@ -42,10 +42,10 @@ use rng::Rng;
 /// An unoptimised build is too slow for all cases, so it runs one in this many. `cargo xtask test` runs all of them.
 const SAMPLING: usize = if cfg!(debug_assertions) { 37 } else { 1 };
 
-/// Conversations that are changed in a short run.
+/// The default number of mutated replays.
 const RUNS: u64 = 4_000 / SAMPLING as u64;
 
-/// All that was captured, each side once.
+/// Returns both sides of every capture.
 fn conversations() -> &'static [Conversation] {
     static ALL: OnceLock<Vec<Conversation>> = OnceLock::new();
     ALL.get_or_init(|| {
@@ -54,7 +54,7 @@ fn conversations() -> &'static [Conversation] {
     })
 }
 
-/// Lines with headers of the same kind: one of each command.
+/// Returns one sample packet per command and stream, in the header format of `version`.
 fn exemplars(version: u32) -> Vec<&'static Line> {
     let kind = |version: u32| (version >= 100, version >= 95);
     let mut found = BTreeMap::new();
@@ -66,12 +66,12 @@ fn exemplars(version: u32) -> Vec<&'static Line> {
     found.into_values().collect()
 }
 
-/// A scene in which a conversation may begin.
+/// Returns a fresh resource that matches the start of `conversation`.
 fn scene(conversation: &Conversation) -> Scene {
     Scene::new(Host::new(conversation.settings(), conversation.disks()))
 }
 
-/// Says a line on its stream.
+/// Sends a captured packet on its stream, opening a new socket if it belongs to a new connection.
 fn say(scene: &mut Scene, links: &mut [Option<usize>; 2], line: &Line) {
     let link = &mut links[line.stream as usize];
     if *link != Some(line.link) {
@@ -81,7 +81,7 @@ fn say(scene: &mut Scene, links: &mut [Option<usize>; 2], line: &Line) {
     scene.say(line.stream, line.bytes.clone());
 }
 
-/// What people, programs and time do meanwhile.
+/// Applies one random event between packets: I/O, passing time, an admin command, a restart, or toggling replies.
 fn meanwhile(rng: &mut Rng, scene: &mut Scene) {
     match rng.below(12) {
         0..=5 => scene.request(rng.below(64), rng.next() as u8),
@@ -114,7 +114,7 @@ fn order(rng: &mut Rng) -> Command {
     }
 }
 
-/// Plays a changed conversation to its end, and sees that all comes right again.
+/// Replays one mutated capture, and checks that the resource recovers.
 fn play(seed: u64) {
     let mut rng = Rng::new(seed);
     let all = conversations();
@@ -188,7 +188,7 @@ fn changed_conversations_do_no_harm() {
     assert!(failed.is_empty(), "seeds {failed:?}");
 }
 
-/// As far as a conversation gets that nobody changes: the machine answers, and each is understood to its end.
+/// Unmodified captures must get replies from the resource, and take it through the connected and resync states.
 #[test]
 fn conversations_as_they_were_get_on() {
     let mut states = BTreeSet::new();
@@ -207,8 +207,7 @@ fn conversations_as_they_were_get_on() {
     }
 }
 
-/// Each packet at each time: where a conversation has brought the machine into a state that it was not in before, everything
-/// that can be said is said, once each; then all must come right.
+/// Injects every kind of packet once in each distinct state that the captures reach, and checks recovery each time.
 #[test]
 fn each_packet_at_each_wrong_time_does_no_harm() {
     let mut seen = BTreeSet::new();
@@ -265,7 +264,7 @@ fn interrupt(conversation: &Conversation, at: usize, word: &Line) {
     heal::heal(scene);
 }
 
-/// A packet that may be skipped is skipped; one that may not ends the connection, and the log says why.
+/// An unknown optional packet is skipped. An unknown mandatory one closes the connection with a logged reason.
 #[test]
 fn unknown_packets_are_skipped_or_refused_with_a_reason() {
     for conversation in conversations() {

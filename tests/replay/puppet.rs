@@ -1,4 +1,4 @@
-//! The peer of a test: it opens links, says what it is told to, and answers if it is in the mood.
+//! A scripted peer: it opens connections, sends given bytes, and optionally replies to requests.
 
 use std::time::Duration;
 
@@ -14,39 +14,39 @@ use shimai::wire::packet::{BlockAck, BlockRequest, ConnectionFeatures, Packet, R
 use crate::host::Host;
 use crate::witness::Witness;
 
-/// A host whose peer is played, and who watches.
+/// A resource under test, with a scripted peer and a checker for its data.
 pub(crate) struct Scene {
     pub(crate) host: Host,
     pub(crate) witness: Witness,
-    /// Data and meta stream.
+    /// The scripted peer's data and meta sockets.
     pub(crate) ends: [Option<End>; 2],
-    /// What was agreed upon.
+    /// The negotiated protocol version and features.
     agreed: Option<(u32, Features)>,
-    /// Whether what the machine asks for is answered.
+    /// If true, the scripted peer replies to the resource's requests.
     pub(crate) is_polite: bool,
-    /// How many packets of the machine's were understood.
+    /// The number of packets decoded from the resource.
     pub(crate) heard: usize,
-    /// What the machine has logged.
+    /// The resource's log messages.
     pub(crate) log: Vec<String>,
-    /// Whether somebody else hears the machine now.
+    /// True once a real peer has replaced the scripted one.
     has_left: bool,
-    /// Whether both sockets were a connection when we looked last.
+    /// True if the resource had an established connection at the last `look`.
     was_linked: bool,
     replies: usize,
-    /// Writes of the machine since its last barrier.
+    /// The number of writes from the resource since its last barrier.
     writes: u32,
 }
 
-/// One end of a socket.
+/// The scripted peer's end of a socket.
 pub(crate) struct End {
     socket: SocketId,
-    /// Reads what we say, as the machine does.
+    /// Decodes the scripted peer's output, as the resource does.
     mouth: PacketReader,
-    /// Reads what it says.
+    /// Decodes the resource's output.
     ear: PacketReader,
-    /// Whether what it says next has the agreed header.
+    /// True if the resource's next packet uses the negotiated header format.
     is_past_features: bool,
-    /// Whether we have said which stream this is.
+    /// True once the scripted peer has sent the initial packet of the meta stream.
     is_named: bool,
 }
 
@@ -72,7 +72,7 @@ impl Scene {
         self.ends[stream as usize].as_ref().is_some_and(|end| self.host.is_open(end.socket))
     }
 
-    /// A new socket for the stream; what was open before of it is closed.
+    /// Opens a new socket for `stream`, closing the previous one.
     pub(crate) fn open(&mut self, stream: Stream) {
         self.close(stream);
         if stream == Stream::Data {
@@ -86,20 +86,20 @@ impl Scene {
         self.tune();
     }
 
-    /// An application asks for a block.
+    /// Submits an application request for `block`.
     pub(crate) fn request(&mut self, block: u64, what: u8) {
         self.host.request(block, what);
         self.look();
     }
 
-    /// The machine's process dies, and another one begins.
+    /// Simulates a crash and restart of the resource's process.
     pub(crate) fn restart(&mut self) {
         self.ends = [None, None];
         self.host.restart();
         self.look();
     }
 
-    /// It closes what it has open, and another peer takes its place.
+    /// Closes the scripted peer's sockets, so that a real peer can replace it.
     pub(crate) fn leave(&mut self) {
         [Stream::Data, Stream::Meta].into_iter().for_each(|stream| self.close(stream));
         self.has_left = true;
@@ -112,7 +112,7 @@ impl Scene {
         self.look();
     }
 
-    /// Says bytes.
+    /// Sends bytes to the resource on `stream`, if that socket is open.
     pub(crate) fn say(&mut self, stream: Stream, bytes: Bytes) {
         let Some(end) = &mut self.ends[stream as usize] else { return };
         if !self.host.is_open(end.socket) {
@@ -151,7 +151,7 @@ impl Scene {
         self.look();
     }
 
-    /// Whoever waits for the agreement learns of it.
+    /// Passes the negotiated version to the readers that are waiting for it.
     fn tune(&mut self) {
         let Some((version, features)) = self.agreed else { return };
         if let Some(meta) = self.ends[Stream::Meta as usize].as_mut().filter(|meta| meta.is_named) {
@@ -162,7 +162,7 @@ impl Scene {
         }
     }
 
-    /// Says a packet of the agreed version.
+    /// Encodes a packet in the negotiated version and sends it.
     pub(crate) fn say_packet(&mut self, stream: Stream, volume: VolumeNumber, packet: &Packet) {
         let Some((version, features)) = self.agreed else { return };
         let mut bytes = BytesMut::new();
@@ -171,7 +171,7 @@ impl Scene {
         self.say(stream, bytes.freeze());
     }
 
-    /// Time passes, in steps in which nothing is missed.
+    /// Advances the clock by `time`, stopping at each of the resource's deadlines.
     pub(crate) fn pass(&mut self, time: Duration) {
         let until = self.host.now + time;
         for _ in 0..1000 {
@@ -187,7 +187,7 @@ impl Scene {
         self.look();
     }
 
-    /// Hears what the machine has said, and looks at what it has answered to applications.
+    /// Processes the resource's output, and checks its replies to application requests.
     pub(crate) fn look(&mut self) {
         let log = std::mem::take(&mut self.host.log);
         self.log.extend(log.iter().map(|(_, sentence)| sentence.clone()));
@@ -240,7 +240,7 @@ impl Scene {
         self.replies = self.host.replies.len();
     }
 
-    /// As a peer would that has a disk and nothing against us.
+    /// Replies to a packet like a cooperative peer with a disk.
     fn answer(&mut self, volume: VolumeNumber, packet: Packet) {
         let ack = |sector: Sector, block_id, bytes: usize, sequence| BlockAck {
             sector,

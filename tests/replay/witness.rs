@@ -1,5 +1,5 @@
-//! Knows of each sector what it may hold: what stood there, what an application wrote there, and what the peer sent for it.
-//! An acknowledged write leaves nothing else but what comes later.
+//! Tracks the legal contents of each sector: the initial data, application writes, and data from the peer. After an
+//! acknowledged write, only that write and later ones are legal.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,32 +9,32 @@ use shimai::model::units::{SECTOR_BYTES, SectorRange};
 use shimai::replica::event::{Request, RequestKind};
 use shimai::wire::packet::Packet;
 
-/// Where contents come from.
+/// The origin of a sector's contents.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
-    /// It was there.
+    /// The initial contents.
     Begin,
-    /// By which link.
+    /// Sent by the peer on the connection with this number.
     Peer(u32),
-    /// By which request.
+    /// Written by the request with this id.
     Application(u64),
 }
 
-/// Fingerprints, with their sources.
+/// The legal contents of each sector, as hashes with their sources.
 #[derive(Default)]
 pub(crate) struct Witness {
-    /// By volume and sector; what is missing has never been written.
+    /// The legal hashes by volume and sector. An absent sector was never written.
     may_hold: BTreeMap<(usize, u64), Vec<(u64, Source)>>,
     link: u32,
 }
 
 impl Witness {
-    /// Nothing that came by the links before is under way any more.
+    /// Records a new connection. Nothing from earlier connections is in flight any more.
     pub(crate) fn new_link(&mut self) {
         self.link += 1;
     }
 
-    /// The peer says this.
+    /// Records the data in a packet from the peer as legal.
     pub(crate) fn hears(&mut self, volume: usize, packet: &Packet) {
         match packet {
             Packet::Data(data) => self.add_all(volume, data.sector.0, &data.payload, Source::Peer(self.link)),
@@ -47,7 +47,7 @@ impl Witness {
         }
     }
 
-    /// Of a range beyond every device nothing needs to be known.
+    /// Records zeroes from the peer as legal. Sectors beyond any test device are skipped.
     fn zeroed(&mut self, volume: usize, sector: u64, bytes: u32) {
         let zero = fingerprint(&[0; SECTOR_BYTES as usize]);
         for sector in sector..sector.saturating_add(u64::from(bytes) / SECTOR_BYTES).min(1 << 18) {
@@ -55,14 +55,15 @@ impl Witness {
         }
     }
 
-    /// An application asks for this.
+    /// Records the data of a submitted request as legal.
     pub(crate) fn asked(&mut self, request: &Request) {
         for (sector, print) in prints(&request.kind) {
             self.add(request.volume, sector, print, Source::Application(request.id.0));
         }
     }
 
-    /// It is done; these requests are not.
+    /// Records that `done` was acknowledged, which makes older contents illegal. `waiting` holds the requests still in
+    /// flight.
     pub(crate) fn acknowledged(&mut self, done: &Request, waiting: &BTreeMap<u64, Request>) {
         for (sector, _) in prints(&done.kind) {
             self.may_hold.entry((done.volume, sector)).or_default().retain(|(_, source)| match source {
@@ -73,10 +74,10 @@ impl Witness {
         }
     }
 
-    /// What stands there.
+    /// Checks that `bytes` are legal contents for the sectors from `start`.
     ///
     /// # Errors
-    /// The first sector that holds what it may not.
+    /// Names the first sector with illegal contents.
     pub(crate) fn check(&self, volume: usize, start: u64, bytes: &[u8]) -> Result<(), String> {
         for (sector, bytes) in (start..).zip(bytes.chunks(SECTOR_BYTES as usize)) {
             let print = fingerprint(bytes);
@@ -94,7 +95,7 @@ impl Witness {
         Ok(())
     }
 
-    /// Where anything was ever put.
+    /// Returns the sectors of `volume` that were ever written.
     pub(crate) fn sectors(&self, volume: usize) -> impl Iterator<Item = u64> {
         self.may_hold.range((volume, 0)..(volume + 1, 0)).map(|((_, sector), _)| *sector)
     }
@@ -114,7 +115,7 @@ impl Witness {
     }
 }
 
-/// What a request leaves in which sectors.
+/// Returns the sectors that a request writes, each with the hash of its new contents.
 fn prints(kind: &RequestKind) -> Vec<(u64, u64)> {
     let zeroes = |range: &SectorRange| {
         let zero = fingerprint(&[0; SECTOR_BYTES as usize]);

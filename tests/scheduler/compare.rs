@@ -1,4 +1,4 @@
-//! One cluster's life, with both schedulers asked in every round.
+//! Runs one random cluster through several rounds, and compares both schedulers in each.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -15,35 +15,35 @@ use crate::oracle;
 use crate::scribe::Scribe;
 use crate::shrink;
 
-/// Rounds of a life.
+/// The number of rounds per cluster.
 const ROUNDS: usize = 5;
 
 /// Clusters up to this seed are also compared in the forms of `forms.rs` (`SHIMAI_SCHEDULER_FORMS`).
 const FORMS_SEED_MAX: u64 = 300;
 
-/// How a life went.
+/// The results of all rounds of one cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Life {
-    /// Rounds in which the plans were equal.
+    /// The number of rounds in which the plans were equal.
     pub(crate) equal: usize,
-    /// The known difference of each of the others.
+    /// The name of the known difference in each round that had one.
     pub(crate) known: Vec<&'static str>,
-    /// Pacemaker called its own plan invalid, so there was nothing to compare with.
+    /// True if Pacemaker declared its own plan invalid, which ended the comparison.
     pub(crate) is_cut_short: bool,
     pub(crate) difference: Option<String>,
 }
 
-/// How two plans compare.
+/// The result of comparing two plans.
 #[derive(Debug)]
 pub(crate) enum Verdict {
     Equal,
-    /// They differ in the way that has this name.
+    /// The plans show the known difference with this name.
     Known(&'static str),
-    /// What differs, a line each.
+    /// The unexplained differences, one per line.
     Differs(String),
 }
 
-/// Lives until the first difference that is not known.
+/// Runs the rounds of cluster `seed`, stopping at the first unknown difference.
 pub(crate) fn live(seed: u64) -> Life {
     let folder = crate::folder(seed);
     let mut life = Life::default();
@@ -67,7 +67,7 @@ pub(crate) fn live(seed: u64) -> Life {
     life
 }
 
-/// The status after the round; `None` if Pacemaker's own plan is invalid.
+/// Runs one round and returns the resulting CIB status, or `None` if Pacemaker's own plan is invalid.
 fn live_round(
     world: &mut World,
     scribe: &mut Scribe,
@@ -81,7 +81,7 @@ fn live_round(
     let events = if round == 0 { world.begin() } else { world.change() };
     write(&plain, &world.cib(status, round == 0))?;
     oracle::inject(&plain, &events, &input)?;
-    // The schema has been asked once, which takes longer than a decision.
+    // Skip further schema validation, which takes longer than scheduling.
     let known = scribe.correct(world, status, &read(&input)?).replacen(SCHEMA, "none", 1);
     write(&input, &known)?;
     let Some((theirs, verdict)) = compare(&known, &input, &output)? else { return Ok(None) };
@@ -122,7 +122,8 @@ fn compare_forms(text: &str, seed: u64, input: &Path) -> Result<(), String> {
     }
 }
 
-/// What Pacemaker decides for a CIB, which `input` holds too, and how our plan differs; `None` if its own plan is invalid.
+/// Schedules the CIB `text`, also stored in `input`, with both schedulers. Returns Pacemaker's result and the verdict,
+/// or `None` if its plan is invalid.
 pub(crate) fn compare(text: &str, input: &Path, output: &Path) -> Result<Option<(Facts, Verdict)>, String> {
     let Some(theirs) = oracle::decide(input, None, output)? else { return Ok(None) };
     let ours = decide(text)?;
@@ -150,7 +151,7 @@ fn decide(text: &str) -> Result<Facts, String> {
     Ok(Facts::of(&cluster::schedule(&cib.configuration, &cib.status, now)))
 }
 
-/// Pacemaker's simulator stamps results with the time that it is, so that is what the others must know, too.
+/// Returns the real Unix time. `crm_simulate` stamps results with it, so the other inputs must use it too.
 #[expect(clippy::disallowed_methods, reason = "the oracle stamps with the date, and nothing waits for it")]
 pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later than 1970").as_secs()

@@ -1,4 +1,4 @@
-//! The CIB that is exported, before Pacemaker's own judge: `crm_verify`.
+//! Validates an exported CIB with Pacemaker's `crm_verify`.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use shimai::cluster::cib;
 use shimai::cluster::configuration::Configuration;
 use shimai::cluster::words;
 
-/// A bit of everything.
+/// A configuration that uses most features.
 const CLUSTER: &str = r#"
 node add a
 node add b
@@ -54,7 +54,7 @@ fn an_exported_cib_is_valid() {
     crate::oracle::ensure_installed();
     let change = words::load(&Configuration::default(), CLUSTER).expect("it makes sense");
     let path = crate::folder(0).join("exported.xml");
-    // A configuration whose nodes are not there would be warned of.
+    // crm_verify would warn about nodes that are not online.
     let node = |(place, name): (usize, &str)| {
         let state = "in_ccm=\"true\" crmd=\"online\" join=\"member\" expected=\"member\"";
         format!("<node_state id=\"{}\" uname=\"{name}\" {state}/>", place + 1)

@@ -1,4 +1,4 @@
-//! What two schedulers can be compared by.
+//! A scheduler-independent form of a plan, for comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -6,25 +6,25 @@ use std::fmt::Write;
 use shimai::cluster::cib::Element;
 use shimai::cluster::plan::{Plan, Task};
 
-/// An action by name: service, task with its interval, node.
+/// An action as (service, task with its interval, node).
 pub(crate) type Action = (String, String, String);
 
-/// What a scheduler has decided.
+/// The comparable result of one scheduler run.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// Service, role and node of everything that runs when all is done.
+    /// The (service, role, node) of everything that runs after the plan.
     pub(crate) after: BTreeSet<(String, String, String)>,
     pub(crate) actions: BTreeSet<Action>,
-    /// Nodes of which nobody knows anything: the simulator leaves out what runs there in a clone.
+    /// The offline nodes. They are not compared, because `crm_simulate` omits clone instances on them.
     pub(crate) offline: BTreeSet<String>,
-    /// All that Pacemaker has said, if these are its facts.
+    /// The full `crm_simulate` output, if these facts are Pacemaker's.
     pub(crate) report: Element,
     /// Each pair of actions of which the first must have ended before the other begins.
     pub(crate) order: BTreeSet<(Action, Action)>,
 }
 
 impl Facts {
-    /// Those of our own plan.
+    /// Extracts the facts from a shimai plan.
     pub(crate) fn of(plan: &Plan) -> Self {
         let name = |task: Task| match task {
             Task::Probe => "monitor".into(),
@@ -72,7 +72,7 @@ impl Facts {
         self.actions.contains(&(service.into(), task.into(), node.into()))
     }
 
-    /// What is decided for all services but these.
+    /// Returns these facts without those about `services`.
     pub(crate) fn without(&self, services: &BTreeSet<&str>) -> Self {
         let counts = |fact: &Action| !services.contains(fact.0.as_str());
         Self {
@@ -84,7 +84,8 @@ impl Facts {
         }
     }
 
-    /// What differs, a line each; nothing if all is well. More order than Pacemaker's is no difference.
+    /// Describes the differences from Pacemaker's facts, one per line, or returns an empty string. Extra ordering is
+    /// not a difference.
     pub(crate) fn difference(&self, theirs: &Self) -> String {
         let mut text = String::new();
         let mut after = [self.as_simulated(), theirs.after.clone()];
@@ -92,7 +93,7 @@ impl Facts {
         tell(&mut text, "after", &after[0], &after[1]);
         tell(&mut text, "action", &self.actions, &theirs.actions);
         if text.is_empty() {
-            // A circle would order everything.
+            // Report cycles, which would trivially satisfy every ordering.
             for (first, _) in self.order.iter().filter(|(first, then)| first == then) {
                 let _ = writeln!(text, "  waits for itself: {first:?}");
             }
@@ -103,13 +104,13 @@ impl Facts {
         text
     }
 
-    /// Where everything is, as Pacemaker would say after it has simulated this: it notes down a reload as a start, and so
-    /// takes what is promoted for unpromoted.
+    /// Returns the placement as `crm_simulate` would report it. It records a reload as a start, and so shows a promoted
+    /// instance as unpromoted.
     fn as_simulated(&self) -> BTreeSet<(String, String, String)> {
         let is_reloaded = |service: &str, node: &str| {
             let there = self.actions.iter().filter(|(other, _, place)| other == service && place == node);
             let tasks: Vec<&str> = there.map(|(_, task, _)| task.as_str()).collect();
-            // A monitor that is begun anew sets it right, and so does a promotion.
+            // A newly started monitor or a promotion corrects the role.
             let is_corrected = |task: &&str| *task == "promote" || task.starts_with("monitor_");
             tasks.contains(&"reload-agent") && !tasks.iter().any(is_corrected)
         };
@@ -133,7 +134,7 @@ fn tell<T: std::fmt::Debug + Ord>(text: &mut String, what: &str, ours: &BTreeSet
     }
 }
 
-/// Everything that comes after `begin`.
+/// Returns all graph nodes reachable from `begin`.
 pub(crate) fn reachable(begin: usize, edges: &BTreeMap<usize, Vec<usize>>) -> BTreeSet<usize> {
     let mut found = BTreeSet::new();
     let mut left = edges.get(&begin).cloned().unwrap_or_default();

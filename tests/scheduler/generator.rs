@@ -1,4 +1,4 @@
-//! Small random clusters, and what happens to them.
+//! Generates small random clusters and the events that change them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,16 +10,16 @@ use crate::compare::now;
 use crate::facts::Facts;
 use crate::random::Random;
 
-/// Parameters of an agent; only the second one can change while it runs.
+/// The agent's parameters. Only the second is reloadable.
 pub(crate) const PARAMETERS: [&str; 2] = ["fixed", "loose"];
 
-/// What the first CIB of each cluster is checked against.
+/// The schema that each cluster's first CIB is validated against.
 pub(crate) const SCHEMA: &str = "pacemaker-3.9";
 
-/// The last letter of primitives whose instances differ.
+/// The last letter in the names of globally unique clone primitives.
 pub(crate) const UNIQUE: char = 'u';
 
-/// What a cluster may consist of; each one has some of it.
+/// A scheduler feature that a generated cluster may use. Each cluster gets a random subset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
     Locations,
@@ -70,7 +70,8 @@ const TOPICS: &[Topic] = &[
     Topic::Capacity,
 ];
 
-/// What few clusters use. They have dice of their own, so that a new one leaves the other clusters as they are.
+/// Topics that few clusters use. They have their own random generator, so adding one leaves the other clusters
+/// unchanged.
 const TOPICS_RARE: &[Topic] = &[
     Topic::Unique,
     Topic::LooseGroups,
@@ -81,7 +82,7 @@ const TOPICS_RARE: &[Topic] = &[
     Topic::Members,
 ];
 
-/// Options of the cluster that come and go.
+/// Cluster options that are toggled between rounds.
 const SWITCHES: &[(&str, &str)] = &[
     ("symmetric-cluster", "false"),
     ("maintenance-mode", "true"),
@@ -90,7 +91,7 @@ const SWITCHES: &[(&str, &str)] = &[
     ("concurrent-fencing", "true"),
 ];
 
-/// A cluster with everything that can be said about it.
+/// A generated cluster: its configuration and current state.
 #[derive(Debug)]
 pub(crate) struct World {
     random: Random,
@@ -100,9 +101,9 @@ pub(crate) struct World {
     services: Vec<Service>,
     constraints: Vec<String>,
     has_quorum: bool,
-    /// Seconds that have passed besides those that really have.
+    /// The seconds by which simulated time is ahead of real time.
     later: u64,
-    /// Service, role and node of what runs with a monitor.
+    /// The (service, role, node) of each running service that has a monitor.
     running: Vec<(String, String, String)>,
 }
 
@@ -111,7 +112,7 @@ struct Node {
     name: String,
     is_up: bool,
     attributes: Vec<(String, String)>,
-    /// What it has.
+    /// The node's memory capacity.
     memory: Option<usize>,
 }
 
@@ -128,17 +129,17 @@ enum Kind {
 struct Service {
     id: String,
     kind: Kind,
-    /// Its primitives; a primitive is its own.
+    /// The ids of its primitives. A primitive lists itself.
     members: Vec<String>,
     meta: Vec<(String, String)>,
     has_monitor: bool,
-    /// Whether it is watched where it should not run, too.
+    /// True if it also has a monitor with `role=Stopped`.
     has_absence: bool,
-    /// Attributes of its monitors, and of the one for the role Promoted.
+    /// Extra XML attributes for the default monitor and the Promoted monitor.
     monitors: [String; 2],
-    /// What each member needs.
+    /// The memory utilization of each member.
     memory: Option<usize>,
-    /// Values of the two parameters of each member; the agent takes the second one while it runs.
+    /// The values of each member's two `PARAMETERS`.
     parameters: Option<[usize; 2]>,
 }
 
@@ -152,7 +153,7 @@ impl World {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let mut topics: Vec<Topic> = TOPICS.to_vec();
-        // Where room is scarce, little runs to which anything else could happen.
+        // Keep capacity limits rare, because they leave few services running for other events.
         topics.retain(|topic| random.percent(if *topic == Topic::Capacity { 20 } else { 60 }));
         let mut dice = Random::new(!seed);
         topics.extend(TOPICS_RARE.iter().filter(|_| dice.percent(10)));
@@ -337,9 +338,9 @@ impl World {
         // Known difference "colocations in a circle" of `docs/dev/scheduler.md`.
         let names = [format!("=\"{first}\""), format!("=\"{then}\"")];
         let has_both = |known: &String| known.contains("colocation") && names.iter().all(|name| known.contains(name));
-        // Known difference "two orders of the same services".
+        // Avoid the known difference "two orders of the same services".
         let has_order = |known: &String| known.contains("<rsc_order") && names.iter().all(|name| known.contains(name));
-        // Known difference "keeping away node by node".
+        // Avoid the known difference "keeping away node by node".
         let are_paired = self.services[one].interleaves() && self.services[other].kind.is_cloned();
         if (topic == Topic::Colocations && self.constraints.iter().any(has_both))
             || (topic == Topic::Colocations && are_paired && score.starts_with('-'))
@@ -398,14 +399,14 @@ impl World {
         self.constraints.push(constraint);
     }
 
-    /// The name of a service, or that of one of its members.
+    /// Returns the name of service `index`, or of one of its group members.
     fn name_in(&mut self, index: usize) -> String {
         let service = &self.services[index];
         let is_member = self.has(Topic::Members) && service.kind == Kind::Group;
         if is_member { self.random.pick(&service.members).clone() } else { service.id.clone() }
     }
 
-    /// Several services in one or two sets.
+    /// Returns a random order or colocation constraint with one or two resource sets.
     fn random_sets(&mut self, id: &str) -> Option<String> {
         let mut names: Vec<&Service> =
             self.services.iter().filter(|service| !is_left_out(service.kind, "INFINITY")).collect();
@@ -452,12 +453,12 @@ impl World {
         Some(format!("<rsc_colocation id=\"{id}\" score=\"{score}\">{text}</rsc_colocation>"))
     }
 
-    /// The first round: all nodes come.
+    /// Returns the `crm_simulate` arguments for the first round, which bring all nodes up.
     pub(crate) fn begin(&mut self) -> Vec<String> {
         self.nodes.iter().map(|node| format!("--node-up={}", node.name)).collect()
     }
 
-    /// Something happens; what has to be injected is returned.
+    /// Applies one or two random changes, and returns the events to inject into `crm_simulate`.
     pub(crate) fn change(&mut self) -> Vec<String> {
         let mut events = Vec::new();
         if self.has(Topic::Options) && self.random.percent(30) {
@@ -502,7 +503,7 @@ impl World {
         events
     }
 
-    /// A service turns up where nobody has started it.
+    /// Returns an event in which a probe finds a service that the cluster did not start.
     fn find_copy(&mut self) -> Option<String> {
         let plain: Vec<&String> =
             self.services.iter().filter(|service| service.kind == Kind::Primitive).map(|service| &service.id).collect();
@@ -520,7 +521,7 @@ impl World {
         }
     }
 
-    /// A service that nothing else speaks of leaves the configuration.
+    /// Removes a random service from the configuration, if no constraint refers to it.
     fn remove_service(&mut self) {
         let index = self.random.below(self.services.len());
         let Service { id, members, .. } = &self.services[index];
@@ -531,7 +532,7 @@ impl World {
         }
     }
 
-    /// What each primitive is told now, by its name.
+    /// Returns the current parameters of each primitive, by name.
     pub(crate) fn parameters(&self) -> BTreeMap<&str, BTreeMap<String, String>> {
         let mut all = BTreeMap::new();
         for service in &self.services {
@@ -540,7 +541,7 @@ impl World {
         all
     }
 
-    /// Learns where everything is now. Only what runs can fail.
+    /// Records the placement after `plan`, because only running services can fail.
     pub(crate) fn learn(&mut self, plan: &Facts) {
         let watched: Vec<&String> =
             self.services.iter().filter(|service| service.has_monitor).flat_map(|service| &service.members).collect();
@@ -563,7 +564,7 @@ impl World {
         Some(format!("--op-inject={service}_monitor_{interval}@{node}={}", self.random.pick(&["1", "7"])))
     }
 
-    /// An operation of the plan that fails when it is done.
+    /// Sometimes picks an action of `plan` to fail, in the syntax of `--op-fail`.
     pub(crate) fn failing(&mut self, plan: &Facts) -> Option<String> {
         let tasks: &[&str] = if self.has(Topic::Escalation) {
             &["stop", "demote"]
@@ -588,9 +589,9 @@ impl World {
         toggle(&mut self.services[index].meta, name, value);
     }
 
-    /// The whole cluster with that status.
+    /// Returns the cluster's CIB with the given status section.
     ///
-    /// Pacemaker checks it against the schema if asked to; that takes longer than the decision.
+    /// With `is_checked`, Pacemaker validates it against the schema, which takes longer than scheduling.
     pub(crate) fn cib(&self, status: &str, is_checked: bool) -> String {
         let mut text = String::new();
         let quorum = u8::from(self.has_quorum);
@@ -623,7 +624,7 @@ impl World {
         }
         text.push_str("</resources>\n");
         if self.has(Topic::Rules) {
-            // It holds now, and not later.
+            // This rule matches now, but not after simulated time has advanced.
             let end = now() + 500;
             let _ = writeln!(
                 text,
@@ -644,7 +645,7 @@ impl Service {
         self.meta.iter().any(|(name, _)| name == "interleave")
     }
 
-    /// What its agents are told.
+    /// Returns the parameters of this service's agents.
     fn parameters(&self) -> BTreeMap<String, String> {
         let values = self.parameters.into_iter().flatten().map(|value| value.to_string());
         PARAMETERS.iter().map(|name| (*name).to_owned()).zip(values).collect()
@@ -708,12 +709,12 @@ impl Service {
     }
 }
 
-/// The name without the number of an instance.
+/// Strips the instance number from a clone instance's name.
 pub(crate) fn primitive_of(instance: &str) -> &str {
     instance.split(':').next().unwrap_or(instance)
 }
 
-/// A rule about how many hosts a node reaches, where it stands, and what time it is.
+/// Returns a random rule on `pingd`, the site, the node name and the date.
 fn random_rule(random: &mut Random, id: &str, score: &str, role: &str) -> String {
     let mut text = String::new();
     for expression in 0..=random.below(2) {

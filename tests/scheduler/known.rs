@@ -1,7 +1,7 @@
-//! Differences whose reason is known, by their names in `docs/dev/scheduler.md`.
+//! Recognizes the known differences from Pacemaker, by their names in `docs/dev/scheduler.md`.
 //!
-//! They are looked for only after two plans have been found to differ, and each by what Pacemaker's own plan shows. A difference
-//! counts as known if nothing is left of it without the services that the mistake touches, or if Pacemaker's plan is unlawful.
+//! They are checked only after two plans differ, each by a symptom in Pacemaker's plan. A difference is known if it
+//! disappears when the affected services are ignored, or if Pacemaker's plan violates an instance limit.
 
 use std::collections::BTreeSet;
 
@@ -18,14 +18,15 @@ pub(crate) struct Case<'a> {
     pub(crate) theirs: &'a Facts,
 }
 
-/// Whether a primitive on a node shows a known difference.
+/// A predicate that is true if a primitive on a node shows a known difference.
 type Sign = fn(&Case<'_>, &str, &str) -> bool;
 
-/// Plans that put two instances where one may be. That takes room from everybody else, so nothing of them can be compared.
+/// Differences in which Pacemaker places two instances where one is allowed. That affects all other placements, so
+/// nothing can be compared.
 const UNLAWFUL: &[(&str, Sign)] =
     &[("blocked instances", doubles_blocked), ("cloned group that likes a node", is_doubled)];
 
-/// Differences that end with the service that shows them, and its group.
+/// Differences that affect only the service that shows them and its group.
 const KNOWN: &[(&str, Sign)] = &[
     ("instances that change places", is_shuffled),
     ("promoted instance that restarts", is_not_promoted_again),
@@ -39,7 +40,7 @@ const KNOWN: &[(&str, Sign)] = &[
     ("monitors of what has gone", watches_stopped),
 ];
 
-/// The name of the known difference that explains all of it.
+/// Returns the name of the known difference that fully explains `case`, if any.
 pub(crate) fn name(case: &Case<'_>) -> Option<&'static str> {
     let showing = |sign: Sign| {
         case.theirs.actions.union(&case.ours.actions).filter(move |(service, _, node)| sign(case, service, node))
@@ -55,32 +56,32 @@ pub(crate) fn name(case: &Case<'_>) -> Option<&'static str> {
 }
 
 impl Case<'_> {
-    /// A primitive and the other members of its group.
+    /// Returns a primitive and the other members of its group.
     fn beside<'a>(&'a self, service: &'a str) -> Vec<&'a str> {
         let mut groups = self.cib.descendants("group").into_iter().map(primitives);
         groups.find(|members| members.contains(&service)).unwrap_or_else(|| vec![service])
     }
 
-    /// The service that a primitive is, or stands in.
+    /// Returns the top-level service that is or contains the primitive.
     fn root(&self, service: &str) -> Option<&Element> {
         let all = &self.cib.child("configuration")?.child("resources")?.children;
         all.iter().find(|root| of(root, "id") == service || primitives(root).contains(&primitive_of(service)))
     }
 
-    /// The services that plain orders put before a primitive, or before anything in the same service.
+    /// Returns the services that simple order constraints put before the primitive's top-level service.
     fn firsts(&self, service: &str) -> Vec<&Element> {
         let orders = self.cib.descendants("rsc_order").into_iter();
         let own = orders.filter(|order| self.root(of(order, "then")) == self.root(service));
         own.filter_map(|order| self.root(of(order, "first"))).collect()
     }
 
-    /// Whether there is a failure of that operation on record.
+    /// True if the status records a failure of `operation` for `service`.
     fn has_failed(&self, service: &str, operation: &str) -> bool {
         let failure = [format!("{service}_last_failure_0"), operation.into()];
         self.cib.descendants("lrm_rsc_op").iter().any(|record| [of(record, "id"), of(record, "operation")] == failure)
     }
 
-    /// The instances to which Pacemaker's summary does one of these things there, each with its number.
+    /// Returns the numbered instances of `service` that Pacemaker's summary gives one of the actions `deeds` on `node`.
     fn instances(&self, service: &str, deeds: &[&str], place: &str, node: &str) -> BTreeSet<&str> {
         let all = self.theirs.report.child("actions").into_iter().flat_map(|summary| &summary.children);
         all.filter(|line| deeds.contains(&of(line, "action")) && [of(line, place), of(line, "node")].contains(&node))
@@ -89,7 +90,7 @@ impl Case<'_> {
             .collect()
     }
 
-    /// What Pacemaker has found of a primitive there before it decides.
+    /// Returns Pacemaker's initial status of a primitive on `node`.
     fn found(&self, service: &str, node: &str) -> Option<&Element> {
         let all = self.theirs.report.child("cluster_status")?.descendants("resource");
         let is_there = |found: &Element| found.children.iter().any(|child| of(child, "name") == node);

@@ -1,12 +1,12 @@
-//! The manager's decisions beside those of Pacemaker's own scheduler, `crm_simulate`.
+//! Compares shimai's scheduler with Pacemaker's, using `crm_simulate`.
 //!
-//! Seeded random clusters live through a few rounds. In each one something happens, both schedulers are asked, and Pacemaker
-//! writes the history on which the next round stands. Compared are: where everything is in the end and in which role, which
-//! nodes are fenced, the set of actions, and whether every pair of actions that Pacemaker orders is ordered here too.
+//! Seeded random clusters run for a few rounds. In each round an event occurs, both schedulers plan, and Pacemaker
+//! writes the history for the next round. The test compares the final placement and roles, the fenced nodes, and the
+//! set of actions. Every pair of actions that Pacemaker orders must also be ordered by shimai.
 //!
-//! `SHIMAI_SCHEDULER_CASES` is how many clusters there are, `SHIMAI_SCHEDULER_SEED` the first one's seed. A difference leaves
-//! the CIB in cargo's folder for temporary files and names it; with `SHIMAI_SCHEDULER_SHRINK=1` the smallest one, too, that still
-//! differs in the same way.
+//! `SHIMAI_SCHEDULER_CASES` is the number of clusters, and `SHIMAI_SCHEDULER_SEED` the first seed. On a difference, the
+//! CIB is kept in cargo's temporary directory and its path is printed. `SHIMAI_SCHEDULER_SHRINK=1` also writes a
+//! minimal CIB with the same difference.
 
 mod compare;
 mod differential;
@@ -27,7 +27,7 @@ use std::thread;
 
 use compare::Verdict;
 
-/// Clusters of a short run.
+/// The default number of clusters.
 const CASES_DEFAULT: u64 = 100;
 
 /// How many differences are printed in full.
@@ -87,7 +87,8 @@ fn plans_are_those_of_pacemaker() {
     assert!(seeds.is_empty(), "{} of {cases} clusters differ: {seeds:?}", seeds.len());
 }
 
-/// Small clusters that have differed once, each about one rule. `SHIMAI_SCHEDULER_CLUSTER` is a word in the names of those to look at.
+/// Regression cases: small clusters that each cover one rule. `SHIMAI_SCHEDULER_CLUSTER` selects them by a part of
+/// their name.
 #[test]
 fn clusters_that_once_differed_are_planned_as_pacemaker_does() {
     oracle::ensure_installed();
@@ -115,7 +116,7 @@ fn clusters_that_once_differed_are_planned_as_pacemaker_does() {
     assert_eq!(differing, 0, "of {} clusters", clusters.len());
 }
 
-/// Where a case keeps its files.
+/// Creates and returns the directory for the files of case `seed`.
 fn folder(seed: u64) -> PathBuf {
     let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("scheduler-{seed}"));
     std::fs::create_dir_all(&folder).expect("cargo's folder for temporary files can be written");

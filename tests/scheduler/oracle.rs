@@ -1,4 +1,4 @@
-//! Pacemaker's scheduler: running it, and reading what it says.
+//! Runs Pacemaker's scheduler, `crm_simulate`, and parses its output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,25 +11,25 @@ use crate::generator::UNIQUE;
 
 const PROGRAM: &str = "crm_simulate";
 
-/// What it says when its plan cannot be carried out, and when it ends without one.
+/// The messages with which `crm_simulate` reports an invalid plan, or aborts without one.
 const INVALID: [&str; 2] =
     ["An invalid transition was produced", "add_sort_index_to_node_weight: Triggered fatal assertion"];
 
-/// Fails with the package's name where the program is missing.
+/// Panics with the package name if `crm_simulate` is missing.
 pub(crate) fn ensure_installed() {
     let is_there = Command::new(PROGRAM).arg("--version").output().is_ok_and(|output| output.status.success());
     assert!(is_there, "{PROGRAM} is missing; install pacemaker-cli-utils (Debian's name)");
 }
 
-/// Lets things happen to the cluster in `input`, and writes what is known then to `output`.
+/// Injects `events` into the CIB in `input`, and writes the result to `output`.
 pub(crate) fn inject(input: &Path, events: &[String], output: &Path) -> Result<(), String> {
     let mut command = Command::new(PROGRAM);
     command.arg("--xml-file").arg(input).arg("--save-input").arg(output).args(events);
     run(&mut command).map(|_| ())
 }
 
-/// What Pacemaker decides for the cluster in `input`. What is known when all is done goes to `output`; with `failing`, when
-/// that operation has failed. `None` if there is nothing to compare with: it finds its own plan invalid.
+/// Returns Pacemaker's plan for the CIB in `input`, or `None` if Pacemaker finds it invalid. Writes the resulting CIB
+/// to `output`, with the operation `failing` failed if given.
 pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Result<Option<Facts>, String> {
     let dot = output.with_extension("dot");
     let mut command = Command::new(PROGRAM);
@@ -45,12 +45,12 @@ pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Resu
     let root = Element::parse(&text).map_err(|error| format!("{PROGRAM} says what is no XML: {error}"))?;
     let graph = std::fs::read_to_string(&dot).map_err(|error| error.to_string())?;
     let actions = actions(&root);
-    // What a fenced node would have to do is in the graph, and is not done.
+    // The graph includes actions on fenced nodes, which are not executed.
     let mut order = order(&graph);
     order.retain(|(first, then)| actions.contains(first) && actions.contains(then));
     let mut facts = Facts { actions, order, ..Facts::default() };
     let before = places(&root, "cluster_status");
-    // The simulator takes the end of a monitor for a sign of life, even where nothing runs.
+    // `crm_simulate` treats a cancelled monitor as evidence that the service runs, even where it does not.
     let is_revived = |service: &str, node: &str| {
         let does = |task| facts.does(service, task, node);
         let has_run = before.iter().any(|(name, _, place)| name == service && place == node);
@@ -79,7 +79,7 @@ fn places(root: &Element, section: &str) -> BTreeSet<(String, String, String)> {
     for service in status.into_iter().flat_map(|status| status.descendants("resource")) {
         let name = without_number(service.attribute("id").unwrap_or_default());
         let role = service.attribute("role").unwrap_or_default().to_owned();
-        // What is stopped runs nowhere, even if a node is named.
+        // A stopped service runs nowhere, even if a node is listed.
         for node in service.children.iter().filter(|child| child.name == "node" && role != "Stopped") {
             found.insert((name.to_owned(), role.clone(), node.attribute("name").unwrap_or_default().to_owned()));
         }
@@ -92,7 +92,7 @@ fn actions(root: &Element) -> BTreeSet<Action> {
     for element in root.child("transition").into_iter().flat_map(|transition| &transition.children) {
         let of = |name: &str| element.attribute(name).unwrap_or_default().to_owned();
         let action = match element.name.as_str() {
-            // Whoever carries out a plan tells the instances of a clone by himself.
+            // In shimai, the plan's executor sends clone notifications itself.
             "rsc_action" if of("op") == "notify" => continue,
             "rsc_action" => {
                 let interval = element.attribute("interval").map(|interval| format!("_{interval}")).unwrap_or_default();
@@ -107,7 +107,7 @@ fn actions(root: &Element) -> BTreeSet<Action> {
     found
 }
 
-/// Instances of clones are all the same, but for those whose name says that they are not.
+/// Strips the instance number from a clone instance, unless its name marks it as globally unique.
 pub(crate) fn without_number(name: &str) -> &str {
     match name.rsplit_once(':') {
         Some((name, number)) if !name.ends_with(UNIQUE) && number.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -115,7 +115,7 @@ pub(crate) fn without_number(name: &str) -> &str {
     }
 }
 
-/// Pairs of actions that the graph orders, also by way of milestones.
+/// Returns the pairs of actions that the dot graph orders, including through pseudo-actions.
 fn order(graph: &str) -> BTreeSet<(Action, Action)> {
     let mut names: Vec<&str> = Vec::new();
     let mut edges: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
@@ -141,7 +141,7 @@ fn order(graph: &str) -> BTreeSet<(Action, Action)> {
     order
 }
 
-/// `web:0_monitor_10000 n1` as an action; `None` for milestones, which have no node.
+/// Parses a graph label like `web:0_monitor_10000 n1`. Returns `None` for pseudo-actions, which have no node.
 fn action(name: &str) -> Option<Action> {
     let (key, node) = name.rsplit_once(' ')?;
     if let Some(rest) = key.strip_prefix("stonith ") {

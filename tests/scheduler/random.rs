@@ -1,6 +1,6 @@
-//! Numbers from a seed.
+//! Seeded pseudo-random numbers.
 
-/// Small, and good enough for choices.
+/// A small SplitMix64 generator, good enough for test choices.
 #[derive(Debug)]
 pub(crate) struct Random(u64);
 
@@ -23,12 +23,12 @@ impl Random {
         usize::try_from(self.next() % end).expect("it is below a usize")
     }
 
-    /// Whether something with that chance in a hundred happens.
+    /// Returns true with a probability of `chance` percent.
     pub(crate) fn percent(&mut self, chance: usize) -> bool {
         self.below(100) < chance
     }
 
-    /// One of them.
+    /// Returns a random element of `choices`.
     pub(crate) fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         &choices[self.below(choices.len())]
     }

@@ -1,8 +1,8 @@
-//! History as a cluster would have written it.
+//! Rewrites the history from `crm_simulate` as a real cluster would have recorded it.
 //!
-//! Pacemaker's simulator leaves out what tells changed parameters: injected results have no digest or a wrong one, and no result
-//! says which parameters the agent can take while it runs. What was cancelled is still there, with a record of its end. And all rounds
-//! happen within a second, by which nobody could tell what came first on different nodes.
+//! The simulator omits what reveals changed parameters: injected results have a missing or wrong digest, and no result
+//! lists the reloadable parameters. Cancelled monitors stay in the history, with a cancel record. All rounds also run
+//! within one second, which hides the order of events across nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,23 +11,23 @@ use shimai::cluster::digest;
 
 use crate::generator::{PARAMETERS, World, primitive_of};
 
-/// Every monitor of these clusters has the default.
+/// The timeout of every monitor in these clusters: the default.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Seconds before now that the first round begins; each takes two, and stops come last.
+/// How many seconds ago the first round starts. Each round takes two, with stops in the second.
 const BEGIN: u64 = 20;
 
-/// Corrects histories.
+/// A history builder that corrects the status section after each round.
 #[derive(Debug, Default)]
 pub(crate) struct Scribe {
-    /// The digest of what cannot change, by that of all parameters.
+    /// Maps the digest of all parameters to the digest of the non-reloadable ones.
     fixed: BTreeMap<String, String>,
     rounds: u64,
-    /// When everything known was done, by what it is.
+    /// The timestamp assigned to each operation record, by node and identity.
     times: BTreeMap<String, u64>,
 }
 
-/// A line of a status, and whose it is.
+/// A line of the status section, with the node and service that it belongs to.
 struct Line<'a> {
     text: &'a str,
     node: &'a str,
@@ -46,7 +46,7 @@ fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     })
 }
 
-/// What tells a record from all others of its node.
+/// Returns the attributes that identify an operation record within its node.
 fn identity(line: &str) -> [Option<&str>; 3] {
     ["id", "operation_key", "call-id"].map(|name| attribute(line, name))
 }
@@ -64,7 +64,7 @@ fn without(line: &str, name: &str) -> String {
 }
 
 impl Scribe {
-    /// The status in `after`, which Pacemaker has made from `before`.
+    /// Returns the corrected form of `after`, which Pacemaker produced from `before`.
     pub(crate) fn correct(&mut self, world: &World, before: &str, after: &str) -> String {
         self.rounds += 1;
         let parameters = world.parameters();
@@ -73,7 +73,8 @@ impl Scribe {
             let fixed = fixed.map(|(name, value)| (name.clone(), value.clone())).collect();
             self.fixed.insert(digest::of(all, None), digest::of(&fixed, None));
         }
-        // What an injected result was told is what that operation was told before; a failure may be older than that.
+        // An injected result gets the digest of that operation's previous record. A failure record may be older, so it
+        // is not used.
         let mut known: BTreeMap<(&str, &str, &str), &str> = BTreeMap::new();
         let mut same: BTreeMap<(&str, [Option<&str>; 3]), &str> = BTreeMap::new();
         for line in lines(before) {

@@ -1,16 +1,16 @@
-//! The smallest cluster that still shows a difference.
+//! Shrinks a CIB to the smallest one that still shows a difference.
 //!
-//! Elements of the CIB are left out, the largest first, as long as the same thing differs. `crm_simulate` writes each element on a
-//! line of its own, so lines are enough.
+//! Elements are removed, largest first, as long as the same difference remains. `crm_simulate` writes one element per
+//! line, so this works on lines.
 
 use std::ops::Range;
 use std::path::Path;
 
 use crate::compare::{self, Verdict};
 
-/// Writes the smallest CIB to `small` that differs from Pacemaker's plan as `text` does.
+/// Writes to `small` the smallest CIB that shows the same difference as `text`.
 pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
-    // Failures grow old, so the moment is written down.
+    // Fix the execution date, because failures expire.
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     let now = format!("<cib execution-date=\"{}\" ", compare::now());
     let head = lines.iter_mut().find(|line| line.starts_with("<cib ") && !line.contains("execution-date"));
@@ -20,7 +20,7 @@ pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
         let before = lines.len();
         let mut elements = elements(&lines);
         elements.sort_by_key(|lines| std::cmp::Reverse(lines.len()));
-        // Places stay what they are: what is left out is emptied first.
+        // Blank removed lines first, so that the other ranges stay valid.
         for element in elements {
             if lines[element.clone()].iter().all(String::is_empty) {
                 continue;
@@ -39,7 +39,7 @@ pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
     compare::write(small, &lines.join("\n"))
 }
 
-/// The first thing that differs, an action if there is one; `None` if nothing does, or if it is no CIB any more.
+/// Returns the first difference, preferring an action. Returns `None` if there is none or the CIB is no longer valid.
 fn sign(lines: &[String], file: &Path) -> Option<String> {
     let is_whole = |element: &Range<usize>| {
         let has_members = ["<group", "<clone"].iter().any(|name| lines[element.start].trim_start().starts_with(name));
@@ -57,7 +57,7 @@ fn sign(lines: &[String], file: &Path) -> Option<String> {
     action.or(difference.lines().next()).map(str::to_owned)
 }
 
-/// The lines of each element.
+/// Returns the line range of each XML element.
 fn elements(lines: &[String]) -> Vec<Range<usize>> {
     let (mut found, mut open) = (Vec::new(), Vec::new());
     for (place, line) in lines.iter().enumerate() {

@@ -12,7 +12,7 @@ fn the_readme_names_every_page() {
     assert_eq!(unnamed(&["docs/new.md".into()], &readme), ["docs/new.md"]);
 }
 
-/// Pages without a link.
+/// Returns the pages that `readme` does not link to.
 fn unnamed<'a>(pages: &'a [String], readme: &str) -> Vec<&'a String> {
     pages.iter().filter(|page| !readme.contains(&format!("({page})"))).collect()
 }

@@ -5,7 +5,7 @@
 use crate::repository::{Fault, assert_clean, fault, lines, product_sources, sources};
 use crate::rust_text::{code_of, has_word, without_strings};
 
-/// What stands nowhere in the repository.
+/// Strings that must not appear anywhere in the repository.
 const FORBIDDEN: &[&str] = &[
     concat!("/", "work", "/"),
     concat!("/", "tmp", "/", "wt"),
@@ -17,7 +17,7 @@ const FORBIDDEN: &[&str] = &[
     concat!("#[ign", "ore"),
 ];
 
-/// A file past this many lines is hiding a second noun.
+/// The most lines in a Rust file. A longer file probably covers two concepts and should be split.
 const LINES_MAX: usize = 900;
 
 #[test]

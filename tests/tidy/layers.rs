@@ -3,10 +3,11 @@
 use crate::repository::{Fault, assert_clean, fault, folder_of, folders_of_src, lines, product_sources};
 use crate::rust_text::{Import, code_of, expand, has_word, imports, is_word};
 
-/// Who may import whom: a folder, or of a folder one module. Rows from the ground up; a folder may always import itself.
+/// The allowed imports of each top-level module, lowest layer first. A target is a top-level module or a path in one. A
+/// module may always import itself.
 const LAYERS: &[(&str, &[&str])] = &[
     ("model", &[]),
-    // Beside them all. It makes `model::time::Instant`s, since only a clock can.
+    // `io` is separate from the pure layers. It needs `model` because only its clock creates `model::time::Instant`s.
     ("io", &["model"]),
     ("metadata", &["model"]),
     ("wire", &["model"]),
@@ -16,19 +17,19 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("bitmap", &["model"]),
     ("generation", &["model"]),
     ("nbd", &[]),
-    // What a manager must know about data reaches it as plain facts.
+    // `cluster` receives the state of volumes as plain values, without importing replication code.
     ("cluster", &["model"]),
     ("watch", &["model", "control", "cluster"]),
     ("replica", &["model", "metadata", "wire", "control", "activity_log", "bitmap", "generation"]),
     ("engine", &["model", "io", "metadata", "wire", "control", "nbd", "replica"]),
-    // The shell around `cluster`: members, agents, addresses. Knows nothing of replicas; `daemon` brings the two together.
+    // The I/O layer of `cluster`: members, agents, addresses. It knows nothing of replicas; `daemon` connects the two.
     ("manager", &["model", "io", "cluster"]),
     (
         "daemon",
         &["model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster", "manager", "watch"],
     ),
-    // Talks to the daemon over `control`, never to its insides. Of the engine it uses metadata of idle disks, and limits that it
-    // tells people; of the wire the names of algorithms; of the manager block devices and the metadata of agents, which need no daemon.
+    // `cli` reaches the daemon only through `control`. It uses `engine` for offline metadata and limits, `wire` for
+    // algorithm names, and `manager` for block devices and agent metadata, none of which need a daemon.
     (
         "cli",
         &[
@@ -129,7 +130,7 @@ fn a_planted_arrow_that_points_up_is_caught() {
     assert_eq!(arrows_up("src/replica/mod.rs", down), []);
 }
 
-/// Imports of a folder that the table does not allow.
+/// Returns the imports in a file that `LAYERS` does not allow.
 fn arrows_up(path: &str, text: &str) -> Vec<Fault> {
     let Some(folder) = folder_of(path) else { return Vec::new() };
     let below = LAYERS.iter().find(|(name, _)| *name == folder).map_or(&[][..], |(_, below)| below);
@@ -138,7 +139,7 @@ fn arrows_up(path: &str, text: &str) -> Vec<Fault> {
     found.retain(|import| !import.is_in(folder) && LAYERS.iter().any(|(name, _)| import.is_in(name)));
     found.retain(|import| !below.iter().any(|target| import.is_in(target)));
     found.sort_by_key(|import| import.line);
-    // A group that goes deeper is one arrow.
+    // Report a nested import group only once.
     found.dedup_by(|one, other| one.line == other.line && one.folder() == other.folder());
     let arrow = |import: Import| fault(path, import.line, format!("{folder} -> {} points up or sideways", import.path));
     let mut faults: Vec<Fault> = found.into_iter().map(arrow).collect();
@@ -164,7 +165,7 @@ fn imported_layers(path: &str, code: &str) -> Vec<Import> {
     found
 }
 
-/// What `super::super::` reaches at the root, or `super::` from the folder's own file.
+/// Returns the imports that reach the crate root through `super::`.
 fn climbs(path: &str, code: &str) -> Vec<Import> {
     let inside = path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
     let depth = inside.split('/').count();
@@ -184,7 +185,8 @@ fn climbs(path: &str, code: &str) -> Vec<Import> {
     found
 }
 
-/// How many `mod name {` are open at the end: rustfmt closes each at the column where it began.
+/// Returns how many inline `mod` blocks are open at the end of `code`. rustfmt closes each in the column where it
+/// opened.
 fn inline_modules(code: &str) -> usize {
     let mut open: Vec<usize> = Vec::new();
     for line in code.lines() {
@@ -200,7 +202,7 @@ fn inline_modules(code: &str) -> usize {
     open.len()
 }
 
-/// The root of the library is exempt from the table, so it holds nothing that the table could be about.
+/// Checks that `src/lib.rs` only declares modules, because it is exempt from `LAYERS`.
 fn root_contents(path: &str, text: &str) -> Vec<Fault> {
     if path != "src/lib.rs" {
         return Vec::new();

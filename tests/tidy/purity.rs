@@ -5,7 +5,7 @@ use std::fs;
 use crate::repository::{Fault, assert_clean, fault, folder_of, lines, product_sources, root, sources};
 use crate::rust_text::{code_of, has_word, imports, without_strings, without_tests};
 
-/// Folders without clock, file, socket, thread, process, async or randomness.
+/// The modules that may not use clocks, files, sockets, threads, processes, async or randomness.
 const PURE: &[&str] = &[
     "model",
     "metadata",
@@ -21,11 +21,11 @@ const PURE: &[&str] = &[
     "watch",
 ];
 
-/// What pure code takes from the standard library: values, none of which knows where it runs.
+/// The standard library modules that pure code may use. They do not depend on the environment.
 const PURE_STD: &[&str] =
     &["array", "cmp", "collections", "fmt", "hint", "iter", "mem", "ops", "ptr", "slice", "str", "sync", "time"];
 
-/// Whose code pure code uses besides: bytes, numbers, names, digests. `proptest` is for tests.
+/// The external crates that pure code may use, such as buffers, parsers and digests. `proptest` is for tests only.
 const PURE_CRATES: &[&str] = &[
     "bytes",
     "crc",
@@ -42,7 +42,7 @@ const PURE_CRATES: &[&str] = &[
     "thiserror",
 ];
 
-/// What pure code does not say, and what it says instead.
+/// The words forbidden in pure code, each with advice on the alternative.
 const IMPURE_WORDS: &[(&str, &str)] = &[
     ("Instant::now", "time is an argument"),
     ("SystemTime", "time is an argument"),
@@ -64,7 +64,7 @@ const IMPURE_WORDS: &[(&str, &str)] = &[
     ("eprintln", "ask for an action"),
 ];
 
-/// The one exception: reads once which bug to plant, and is compiled to nothing without the feature `mutants`.
+/// The only exempt file. It reads once which mutant to enable, and compiles to nothing without the `mutants` feature.
 const PURE_EXCEPTION: &str = "crates/model/src/mutants.rs";
 
 #[test]
@@ -126,7 +126,7 @@ fn a_planted_clock_in_pure_code_is_caught() {
     assert_eq!(impurities("src/bitmap/mod.rs", only_in_tests), []);
 }
 
-/// What pure folders do not use or say; what stands in a test module may.
+/// Returns the forbidden imports and words in a pure module's file. Test modules are exempt.
 fn impurities(path: &str, text: &str) -> Vec<Fault> {
     let is_pure = folder_of(path).is_some_and(|folder| PURE.contains(&folder));
     if !is_pure || path == PURE_EXCEPTION || path.ends_with("/tests.rs") || path.contains("/tests/") {

@@ -4,10 +4,10 @@ use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Folders that are not ours to judge: built, fetched or generated.
+/// Directories that are not checked, because they are built, fetched or generated.
 const SKIPPED: &[&str] = &["target", ".git", "fuzz/target", "fuzz/corpus", "fuzz/artifacts"];
 
-/// A broken rule.
+/// One violation of a rule, with its location.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) path: String,
@@ -36,12 +36,12 @@ pub(crate) fn assert_clean(files: Vec<(String, String)>, rule: fn(&str, &str) ->
     assert!(faults.is_empty(), "\n{}\n", faults.join("\n"));
 }
 
-/// Asked for at run time: a build shared between two clones must not look at the other one.
+/// Returns the repository root. It is read at run time, so that a build shared by two clones checks the right one.
 pub(crate) fn root() -> PathBuf {
     std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the package is").into()
 }
 
-/// Path and text of every text file below `folder` with that extension; any, if it is empty.
+/// Returns the path and text of every text file under `folder` with `extension`, or of all if that is empty.
 pub(crate) fn sources(folder: &str, extension: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let mut folders = vec![root().join(folder)];
@@ -56,7 +56,7 @@ pub(crate) fn sources(folder: &str, extension: &str) -> Vec<(String, String)> {
             if path.is_dir() {
                 folders.push(path);
             } else if extension.is_empty() || path.extension().is_some_and(|found| found == extension) {
-                // What is not UTF-8 is a sample of bytes, without words.
+                // Skip files that are not UTF-8. They are binary test data.
                 files.extend(fs::read_to_string(&path).ok().map(|text| (name, text)));
             }
         }

@@ -1,10 +1,10 @@
 //! Finds imports and words in Rust source that rustfmt has formatted.
 
-/// Something that is imported or named.
+/// A path that the code imports or refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Import {
     pub(crate) line: usize,
-    /// From the root on, as far as it is spelled.
+    /// The path relative to the searched root, as far as it is written.
     pub(crate) path: String,
 }
 
@@ -13,13 +13,13 @@ impl Import {
         self.path.split("::").next().unwrap_or_default()
     }
 
-    /// Whether it is the module or in it.
+    /// True if the path is `module` or is inside it.
     pub(crate) fn is_in(&self, module: &str) -> bool {
         self.path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
     }
 }
 
-/// Everything imported or named from a root, each member of a group by itself.
+/// Returns every path in `code` that starts with `root`, with import groups expanded.
 pub(crate) fn imports(code: &str, root: &str) -> Vec<Import> {
     let mut found = Vec::new();
     for (at, _) in code.match_indices(root) {
@@ -30,14 +30,14 @@ pub(crate) fn imports(code: &str, root: &str) -> Vec<Import> {
     found
 }
 
-/// The paths that begin at `at`, below `above`.
+/// Expands the path or import group at byte `at`, prefixing each path with `above`.
 pub(crate) fn expand(code: &str, at: usize, above: &str) -> Vec<Import> {
     if code[at..].starts_with('{') {
         return group_members(code, at).into_iter().flat_map(|member| expand(code, member, above)).collect();
     }
     let segment: String = code[at..].chars().take_while(|c| is_word(*c)).collect();
     let path = match (above, segment.as_str()) {
-        // `self` of a group, and `*`.
+        // `self` in a group, and `*`, refer to the parent path.
         (_, "self" | "") => above.to_owned(),
         ("", _) => segment.clone(),
         _ => format!("{above}::{segment}"),
@@ -49,7 +49,7 @@ pub(crate) fn expand(code: &str, at: usize, above: &str) -> Vec<Import> {
     }
 }
 
-/// Where the members of the group that opens at `open` begin, nested groups not entered.
+/// Returns the start offset of each direct member of the import group that opens at `open`.
 fn group_members(code: &str, open: usize) -> Vec<usize> {
     let (mut depth, mut starts, mut is_expected) = (0_usize, Vec::new(), true);
     for (offset, c) in code[open..].char_indices() {
@@ -70,7 +70,7 @@ fn group_members(code: &str, open: usize) -> Vec<usize> {
     starts
 }
 
-/// The text with comments blanked, line for line.
+/// Removes `//` comments, keeping the line numbers.
 pub(crate) fn code_of(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     for line in text.lines() {
@@ -81,7 +81,7 @@ pub(crate) fn code_of(text: &str) -> String {
     code
 }
 
-/// The line with the insides of its string literals replaced, byte for byte.
+/// Replaces the contents of string literals with underscores, keeping the byte offsets.
 pub(crate) fn without_strings(line: &str) -> String {
     let (mut in_string, mut escaped) = (false, false);
     let mut plain = String::with_capacity(line.len());
@@ -99,12 +99,12 @@ pub(crate) fn without_strings(line: &str) -> String {
     plain
 }
 
-/// What stands before the module of tests, which is last in a file.
+/// Returns the code before the `tests` module, which is last in a file.
 pub(crate) fn without_tests(code: &str) -> &str {
     code.find("#[cfg(test)]\nmod tests {").map_or(code, |at| &code[..at])
 }
 
-/// Whether `word` stands there and is not part of a longer word.
+/// True if `line` contains `word` other than as part of a longer word.
 pub(crate) fn has_word(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
         let before = line[..at].chars().next_back();

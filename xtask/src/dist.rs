@@ -1,4 +1,4 @@
-//! What is given to users (`docs/install.md`).
+//! Builds the release files (`docs/install.md`).
 
 use std::fs;
 use std::process::Command;

@@ -1,11 +1,11 @@
-//! Fuzzing: every target for a while, as many at once as there are processors.
+//! Runs every fuzz target for a fixed time, one per CPU in parallel.
 //!
 //! ```text
 //!   seeds ─────────────────────┐
-//!   fuzz/corpora/TARGET.tar.gz ┴─► fuzz/corpus/TARGET ─► libFuzzer ─► the fewest inputs that reach what all do ─► fuzz/corpora
+//!   fuzz/corpora/TARGET.tar.gz ┴─► fuzz/corpus/TARGET ─► libFuzzer ─► minimal inputs with the same coverage ─► fuzz/corpora
 //! ```
 //!
-//! Without a sanitizer, which would halve the pace: what is fuzzed is safe Rust. The step `asan` looks at the rest.
+//! No sanitizer is used: it would halve the speed, and the fuzzed code is safe Rust. The `asan` step checks the rest.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::steps::{ensure_cargo_command, run};
 use crate::{packages, seeds};
 
-/// For what is built with flags of its own, which build scripts must not get.
+/// The host's target triple. Passing it as `--target` keeps custom compiler flags away from build scripts.
 pub(crate) const TRIPLE: &str =
     if cfg!(target_arch = "aarch64") { "aarch64-unknown-linux-gnu" } else { "x86_64-unknown-linux-gnu" };
-/// Of the inputs that are kept of one target, before they are compressed; the shortest ones come first.
+/// The size limit of one target's saved corpus before compression. The shortest inputs are kept.
 const KEPT_BYTES_MAX: u64 = 128 << 10;
 const INPUT_LIMIT: &str = "-max_len=32768";
 
@@ -60,7 +60,7 @@ fn targets(folder: &Path) -> Result<Vec<String>> {
     Ok(files.iter().filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned())).collect())
 }
 
-/// One target from its kept inputs to its row of the table.
+/// Fuzzes one target from its saved corpus, prints its table row, and saves the new corpus.
 fn exercise(target: &str, seconds: u64) -> Result<()> {
     let (corpus, kept) = (format!("{}/{target}", seeds::CORPUS), format!("fuzz/corpora/{target}.tar.gz"));
     fs::create_dir_all(&corpus)?;
@@ -75,7 +75,7 @@ fn exercise(target: &str, seconds: u64) -> Result<()> {
     keep(target, &corpus, &kept)
 }
 
-/// What it has said, if it found nothing.
+/// Runs a fuzz target and returns its standard error. Fails if the fuzzer found a problem.
 fn libfuzzer(target: &str, arguments: &[String]) -> Result<String> {
     let artifacts = format!("fuzz/artifacts/{target}/");
     fs::create_dir_all(&artifacts)?;
@@ -91,7 +91,7 @@ fn libfuzzer(target: &str, arguments: &[String]) -> Result<String> {
     Ok(said)
 }
 
-/// Executions and edges, from the line `#1234 DONE cov: 56 ...`.
+/// Parses the executions and edges from the line `#1234 DONE cov: 56 ...`.
 fn figures(said: &str) -> Option<(u64, u64)> {
     said.lines().rev().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [count, "DONE", "cov:", edges, ..] => Some((count.strip_prefix('#')?.parse().ok()?, edges.parse().ok()?)),

@@ -1,7 +1,7 @@
-//! The project's own commands, run as `cargo xtask COMMAND`.
+//! The project's development commands, run as `cargo xtask COMMAND`.
 //!
-//! Each command is a table of steps (`tiers`, `steps`). `quick` and `test` stop at the first step that fails. The long runs
-//! continue, and name the failed steps at the end.
+//! Each command is a table of steps (`tiers`, `steps`). `quick` and `test` stop at the first step that fails. The long
+//! runs continue, and name the failed steps at the end.
 
 mod bench;
 mod compat;
@@ -58,7 +58,7 @@ fn dispatch(words: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// What a command line asks for.
+/// A parsed command line.
 enum Order {
     Run(Plan<'static>),
     Messages,

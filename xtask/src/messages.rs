@@ -1,7 +1,7 @@
-//! Keeps the catalogue of messages true to the source, as `xgettext` and `msgmerge` do elsewhere (`CONTRIBUTING.md`).
+//! Keeps the message catalogue in sync with the source, like `xgettext` and `msgmerge` (`CONTRIBUTING.md`).
 //!
-//! Nothing in the source is marked, so nothing can be forgotten: every string of several words is a message, unless it is for the
-//! log, a panic or a test, or stands in one of [`LEFT_OUT`].
+//! Messages are not marked in the source, so none can be forgotten. Every string of several words is a message, unless
+//! it is for the log, a panic or a test, or is in one of [`LEFT_OUT`].
 
 // A link to the file that the product uses, so that `cargo package` can build this crate.
 #[path = "cut.rs"]
@@ -17,18 +17,18 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 const CATALOGUE: &str = "po/ja.po";
 
-/// The flag of what only looks like a message: a command, a part of a format.
+/// The PO flag for strings that need no translation, such as commands and parts of formats.
 const VERBATIM: &str = "verbatim";
 
-/// Modules whose words reach nobody as messages of `shimai`.
+/// Modules whose strings are not user-facing messages of `shimai`.
 const LEFT_OUT: &[&str] = &[
     "cli/language",
-    // They answer as other programs do.
+    // These reproduce the output of other programs.
     "cli/tools",
     "cluster/agent/tools",
     "control/status",
     "metadata/dump/write",
-    // They write files and documents.
+    // These generate files and documents.
     "cli/demo/cluster/page",
     "cli/demo/cluster/scripts",
     "cluster/words/render",
@@ -36,7 +36,7 @@ const LEFT_OUT: &[&str] = &[
     "config/dump",
     "config/sample",
     "watch/runbook",
-    // They speak to the log, or over the network.
+    // These write to the log or the network.
     "daemon/arguments",
     "daemon/http",
     "daemon/telemetry",
@@ -51,16 +51,16 @@ const LEFT_OUT: &[&str] = &[
 
 const UNSEEN_MACROS: [&str; 7] = ["trace", "debug", "info", "warn", "error", "panic", "unreachable"];
 
-/// Whose comments are help.
+/// The clap derives, whose doc comments become help text.
 const OF_CLAP: [&str; 4] = ["Parser", "Args", "Subcommand", "ValueEnum"];
 
-/// Adds what is new, without a translation, and removes what is gone.
+/// Adds new messages to the catalogue untranslated, and removes obsolete ones.
 pub(crate) fn update() -> Result<()> {
     fs::write(CATALOGUE, merged(&read()?)?)?;
     check()
 }
 
-/// Fails if there is something to add, to remove or to translate.
+/// Fails if the catalogue is out of date or has untranslated messages.
 pub(crate) fn check() -> Result<()> {
     let catalogue = read()?;
     let is_current = merged(&catalogue)? == fs::read_to_string(CATALOGUE)?;
@@ -76,7 +76,7 @@ fn read() -> Result<Catalog> {
     polib::po_file::parse(Path::new(CATALOGUE)).context(CATALOGUE)
 }
 
-/// No line is folded, so that `grep` finds a message.
+/// Returns the catalogue's text, updated from the source. Lines are not wrapped, so that `grep` finds a message.
 fn merged(known: &Catalog) -> Result<String> {
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let mut text = "msgid \"\"\nmsgstr \"\"\n".to_owned();
@@ -186,14 +186,15 @@ fn ends_an_item(token: &TokenTree) -> bool {
     }
 }
 
-/// An empty one parts the paragraphs of a comment.
+/// Returns the value of a string literal. An empty one becomes a newline, since it separates paragraphs in a doc
+/// comment.
 fn string(token: &TokenTree) -> Option<String> {
     let TokenTree::Literal(literal) = token else { return None };
     let value = litrs::StringLit::parse(literal.to_string()).ok()?.value().to_owned();
     Some(if value.is_empty() { "\n".into() } else { value })
 }
 
-/// `{} of {all:>5}` becomes `{0} of {all}`.
+/// Numbers the placeholders and strips their format specs: `{} of {all:>5}` becomes `{0} of {all}`.
 fn with_plain_holes(format: &str) -> String {
     let (mut text, mut rest) = (String::new(), format);
     let mut numbers = (0..).map(|it: u32| it.to_string()).filter(|it| !format.contains(&format!("{{{it}}}")));
@@ -210,7 +211,7 @@ fn with_plain_holes(format: &str) -> String {
     text + &rest.replace("}}", "}")
 }
 
-/// Outside its holes; and it does not begin as a command or a part of a document does.
+/// True if `cell` has words outside its placeholders, and does not start like a command or markup.
 fn has_words(cell: &str) -> bool {
     let mut outside = cell.split('}').filter_map(|it| it.split('{').next());
     !cell.starts_with(['[', '|', '#', '<'])

@@ -1,4 +1,4 @@
-//! Programs that the tests run: what is missing is installed on a Debian where we may, and named everywhere else.
+//! The programs that the tests need. Missing ones are installed when running as root on Debian, and listed otherwise.
 
 use crate::steps::run;
 use anyhow::{Context, Result, bail};
@@ -138,25 +138,25 @@ const GROUPS: &[Group] = &[
 /// The steps that boot the emulated machine.
 const EMULATING: [&str; 2] = ["interop", "cluster"];
 
-/// Names the kernel of the day, which has DRBD as a module.
+/// The metapackage for Debian's current kernel, which has DRBD as a module.
 const KERNEL: &str = "linux-image-amd64";
 
 /// Where the kernel of the emulated machine is unpacked. It is not installed, because that would change
 /// the host's boot configuration.
 const KERNEL_FOLDER: &str = "target/kernel";
 
-/// From Debian 13 on `nbdfuse` is not in `libnbd-bin` any more.
+/// The `nbdfuse` package, split from `libnbd-bin` in Debian 13.
 const NBDFUSE: Package = ("nbdfuse", &["/usr/bin/nbdfuse"]);
 
-/// libFuzzer is C++; only the fuzz targets need it.
+/// The C++ compiler, which only libFuzzer needs.
 const COMPILER: Package = ("g++", &["/usr/bin/g++", "/usr/bin/c++"]);
 
 const OPENSSL: Package = ("openssl", &["/usr/bin/openssl"]);
 
-/// Where Debian's PostgreSQL packages look before they make a cluster of their own.
+/// The file that controls whether Debian's PostgreSQL packages create a default cluster.
 const CLUSTER_POLICY: &str = "/etc/postgresql-common/createcluster.conf";
 
-/// Debian's packages ask this program whether they may start their daemons.
+/// The program that Debian's packages ask before they start their daemons.
 const START_POLICY: &str = "/usr/sbin/policy-rc.d";
 
 /// Packages whose daemons would run from the next boot on, as a cluster of one or with an open port.
@@ -179,7 +179,7 @@ const DAEMONS: &[(&str, &str)] = &[
     ("resource-agents", "logd"),
 ];
 
-/// Cargo's own parts, by the command that needs them.
+/// The rustup components, as (cargo subcommand, component).
 const COMPONENTS: &[(&str, &str)] = &[("fmt", "rustfmt"), ("clippy", "clippy")];
 
 /// Installs what every step of every tier needs.
@@ -231,7 +231,7 @@ fn needed_by(is_chosen: &impl Fn(&str) -> bool) -> Vec<Package> {
     needed
 }
 
-/// Makes sure of a kernel for the emulated machine.
+/// Downloads and unpacks a kernel for the test VM, unless one is already there.
 fn unpack_kernel() -> Result<()> {
     let folder = Path::new(KERNEL_FOLDER);
     let is_there = fs::read_dir(folder.join("boot")).is_ok_and(|mut entries| entries.next().is_some());
@@ -255,12 +255,12 @@ fn unpack_kernel() -> Result<()> {
     Ok(())
 }
 
-/// Makes sure of the compiler that fuzzing needs.
+/// Installs the C++ compiler for fuzzing, if it is missing.
 pub(crate) fn install_compiler() -> Result<()> {
     install_missing(&[COMPILER])
 }
 
-/// Makes sure of what the benchmarks need besides.
+/// Installs the test packages and `perf`, for the benchmarks.
 pub(crate) fn install_for_benchmarks() -> Result<()> {
     install()?;
     install_missing(&[("linux-perf", &["/usr/bin/perf"])])
@@ -285,7 +285,7 @@ fn install_missing(rows: &[Package]) -> Result<()> {
     rows.iter().filter(|row| !is_there(row)).try_for_each(|(package, _)| apt_install(&[package]))
 }
 
-/// Installing the server would make and start a cluster `main`, which nobody asked for; the tests make their own.
+/// Keeps the PostgreSQL package from creating and starting the cluster `main`. The tests create their own.
 fn want_no_cluster() -> Result<()> {
     let path = Path::new(CLUSTER_POLICY);
     if path.exists() || !may_install() {
@@ -311,7 +311,7 @@ fn apt_install(packages: &[&str]) -> Result<()> {
     without_daemons(packages, || run(command.env("DEBIAN_FRONTEND", "noninteractive")))
 }
 
-/// Installs, and none of the packages' daemons runs, now or later: the tests start their own.
+/// Runs `install` without starting the packages' daemons, and disables them. The tests start their own.
 fn without_daemons(packages: &[&str], install: impl FnOnce() -> Result<()>) -> Result<()> {
     let is_ours = !Path::new(START_POLICY).exists();
     if is_ours {

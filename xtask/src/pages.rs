@@ -1,11 +1,12 @@
-//! The pages' commands that start tests. No test can run them, since they take hours and would run it; so what they name is looked up.
+//! Checks the cargo commands in the documentation. They take hours and would run this test again, so only the steps,
+//! tests and variables that they name are looked up.
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-/// All files of a kind at or below a path of the workspace, as one text.
+/// Returns the concatenated text of all files with `extension` at or under a workspace path.
 fn text_of(path: &Path, extension: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
     match fs::read_dir(&path) {
@@ -15,13 +16,13 @@ fn text_of(path: &Path, extension: &str) -> String {
     }
 }
 
-/// `tests` is the source of all of them.
+/// Checks that everything named in the command `line` exists. `tests` is the source text of all tests.
 fn look_up(line: &str, tests: &str) -> Result<()> {
     let (variables, command) = line.split_once("cargo ").unwrap_or_default();
     for (name, _) in variables.split(' ').filter_map(|it| it.split_once('=')) {
         ensure!(tests.contains(&format!("\"{name}\"")), "no test reads {name}");
     }
-    // A remark follows two blanks.
+    // Two spaces or `#` start a remark.
     match command
         .split(' ')
         .take_while(|it| !["", "#"].contains(it))

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tally::Tally;
 
-/// Goes to the root of the workspace, wherever the command was typed.
+/// Changes the current directory to the workspace root.
 pub(crate) fn enter_workspace() -> Result<()> {
     let own = std::env::var_os("CARGO_MANIFEST_DIR").context("run this as `cargo xtask`")?;
     let root = Path::new(&own).parent().context("xtask is a folder of the workspace")?;
@@ -38,7 +38,7 @@ pub(crate) struct Scope {
     pub(crate) filter: Vec<String>,
 }
 
-/// Steps that are to be run.
+/// The selected steps of a command, and how to run them.
 pub(crate) struct Plan<'a> {
     command: &'static str,
     chosen: Vec<&'a Step>,
@@ -187,7 +187,7 @@ pub(crate) fn cargo() -> Command {
     command
 }
 
-/// Sets the variables that the caller has not set.
+/// Sets each variable of `environment` on `command`, unless it is already set in this process.
 pub(crate) fn with_defaults<'a>(command: &'a mut Command, environment: &[(&str, &str)]) -> &'a mut Command {
     for (name, value) in environment {
         if std::env::var_os(name).is_none() {

@@ -1,12 +1,12 @@
-//! What the fuzz targets begin with: the golden data of the tests, in the form that each target reads.
+//! Generates the fuzz seeds from the golden test data, in each target's input format.
 //!
 //! ```text
-//!   tests/golden/data ──► configurations, dumps: as they are
-//!                    └──► images of metadata: superblock, ring of the log and pages of the bitmap, each apart
-//!                    └──► captures: one node's side of a conversation as a script (see fuzz/src/script.rs)
+//!   tests/golden/data ──► configurations, dumps: unchanged
+//!                    └──► metadata images: superblock, activity log and bitmap pages, separately
+//!                    └──► captures: one node's side as a script (see fuzz/src/script.rs)
 //! ```
 //!
-//! Written into `fuzz/corpus` before a run. What the fuzzer has found itself stays there.
+//! The seeds are written to `fuzz/corpus` before a run. The fuzzer's own inputs stay there.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,16 +20,16 @@ use serde_json::Value;
 const GOLDEN: &str = "tests/golden/data";
 pub(crate) const CORPUS: &str = "fuzz/corpus";
 
-/// Of a conversation; more would only make each try slower.
+/// The most bytes taken from a captured stream. More would only slow each execution.
 const CONVERSATION_BYTES: usize = 24 << 10;
-/// How a conversation's streams are cut.
+/// The size of the chunks that captured streams are split into.
 const CHUNK_BYTES: usize = 700;
 
-/// Header of the first packet of a stream: magic, command, no length.
+/// The initial packet of the meta stream: magic, command, zero length.
 const INITIAL_META: [u8; 8] = [0x83, 0x74, 0x02, 0x67, 0xff, 0xf1, 0, 0];
 const INITIAL_DATA: [u8; 8] = [0x83, 0x74, 0x02, 0x67, 0xff, 0xf2, 0, 0];
 
-/// What a capture with that word in its name was made with, as `peer_stream` reads it.
+/// The `peer_stream` option bits for captures whose name contains the given word.
 const OPTIONS: &[(&str, u16)] = &[
     ("two-volumes", 1),
     ("auth", 1 << 1),
@@ -43,7 +43,7 @@ const OPTIONS: &[(&str, u16)] = &[
 const MANAGED: u16 = 1 << 10;
 const GOOD_DISK: u16 = 1 << 11;
 
-/// Lines of the admin socket.
+/// Sample requests for the admin socket.
 const CONTROL_LINES: &[&str] = &[
     r#"{"id":1,"verb":"status","resource":"data","options":{}}"#,
     r#"{"id":2,"verb":"primary","resource":"data","volume":0,"options":{"force":true}}"#,
@@ -51,7 +51,7 @@ const CONTROL_LINES: &[&str] = &[
     r#"{"id":4,"verb":"resize","resource":"data","volume":1,"options":{"assume_clean":true}}"#,
 ];
 
-/// What a client says: flags, GO for the export `data`, a write, a read, a flush, the end.
+/// A sample NBD client session: flags, GO for the export `data`, a write, a read, a flush, zeroes and a disconnect.
 const NBD_CLIENT: &[&[u8]] = &[
     &[0, 0, 0, 3],
     b"IHAVEOPT\0\0\0\x07\0\0\0\x0a\0\0\0\x04data\0\0",
@@ -63,8 +63,8 @@ const NBD_CLIENT: &[&[u8]] = &[
     b"\x25\x60\x95\x13\0\0\0\x02EEEEEEEE\0\0\0\0\0\0\0\0\0\0\0\0",
 ];
 
-/// What a server says: greeting, structured replies, the export, then a read in one chunk, an error with words, the end of
-/// a write and, in the old form, of a flush.
+/// A sample NBD server session: greeting, structured replies, the export, a one-chunk read, an error with a message, a
+/// write reply, and a simple flush reply.
 const NBD_SERVER: &[(u8, &[u8])] = &[
     (0, b"NBDMAGICIHAVEOPT\0\x03"),
     (0, b"\0\x03\xe8\x89\x04\x55\x65\xa9\0\0\0\x08\0\0\0\x01\0\0\0\0"),
@@ -76,8 +76,8 @@ const NBD_SERVER: &[(u8, &[u8])] = &[
     (2, b"\x67\x44\x66\x98\0\0\0\0\0\0\0\0\0\0\0\x07"),
 ];
 
-/// Two nodes as `uuid_decide` reads them: four generations, five flags, disk and role of each, then the surroundings. Equal;
-/// the peer missed our last writes; a split brain; both just made; a crashed Primary.
+/// Seeds for `uuid_decide`: each node's four UUIDs, five flags, disk state and role, then the context. The cases are
+/// equal data, a peer that missed writes, a split brain, two new disks, and a crashed Primary.
 const MEETINGS: &[[u8; 30]] = &[
     meeting([2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0], [2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0]),
     meeting([3, 2, 4, 5, 1, 0, 0, 0, 0, 4, 1], [2, 0, 4, 5, 0, 0, 0, 0, 0, 4, 0]),
@@ -94,7 +94,7 @@ const fn meeting(own: [u8; 11], peer: [u8; 11]) -> [u8; 30] {
         bytes[own.len() + at] = peer[at];
         at += 1;
     }
-    // The newest protocol.
+    // The newest protocol version.
     bytes[22] = 15;
     bytes
 }
@@ -165,21 +165,21 @@ pub(crate) fn write() -> Result<()> {
     Ok(())
 }
 
-/// A piece of a device that drbdmeta has written.
+/// The metadata region of a device, as written by drbdmeta.
 struct Image {
     name: String,
     /// 0 internal, 1 flexible external, 2 and more indexed, as `metadata_attach` reads it.
     placement: u8,
     device_bytes: u64,
     slots: u8,
-    /// From the superblock on, the ring of the log, and the bitmap, as far as the piece reaches.
+    /// The superblock. Like `ring` and `bitmap`, it is cut off where the image ends.
     superblock: Vec<u8>,
     ring: Vec<u8>,
     bitmap: Vec<u8>,
 }
 
 const PAGE_BYTES: usize = 4096;
-/// Blocks of a ring that are tried.
+/// The number of activity log bytes used as a seed.
 const RING_BYTES: usize = 8 * PAGE_BYTES;
 
 fn images(folder: &Path) -> Result<Vec<Image>> {
@@ -194,7 +194,7 @@ impl Image {
         let mut bytes = Vec::new();
         GzDecoder::new(fs::File::open(folder.join(format!("{name}.blob.gz")))?).read_to_end(&mut bytes)?;
         let begin = number("blob_device_offset")?;
-        // What lies before the piece is not in it.
+        // Offsets before the start of the image give no bytes.
         let piece = |at: u64, length: usize| {
             let rest = at.checked_sub(begin).and_then(|at| bytes.get(usize::try_from(at).ok()?..));
             rest.map_or_else(Vec::new, |rest| rest[..rest.len().min(length)].to_vec())
@@ -219,7 +219,7 @@ impl Image {
     fn seeds(&self) -> Result<()> {
         let sectors = self.device_bytes / 512;
         let unit = sectors.trailing_zeros();
-        // Sizes that are no small number of powers of two cannot be said in the target's five bytes.
+        // The target encodes a size as a 16-bit multiple of a power of two. Skip other sizes.
         if let Ok(multiple) = u16::try_from(sectors >> unit) {
             let [low, high] = multiple.to_le_bytes();
             let head = [self.placement, u8::try_from(unit)?, low, high, 0];
@@ -248,7 +248,7 @@ fn put(target: &str, name: &str, bytes: &[u8]) -> Result<()> {
     fs::write(folder.join(format!("seed-{name}")), bytes).with_context(|| format!("{folder:?}"))
 }
 
-/// All files with that extension, in subfolders as well.
+/// Returns all files with `extension` under `folder`, recursively.
 pub(crate) fn files(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("{folder:?}"))? {
@@ -274,7 +274,7 @@ fn script<'a>(steps: impl Iterator<Item = (u8, &'a [u8])>) -> Vec<u8> {
     script
 }
 
-/// Both streams in turns, as two sockets deliver them.
+/// Builds a script that alternates chunks of both streams, as two sockets would deliver them.
 fn interleaved(data: &[u8], meta: &[u8]) -> Vec<u8> {
     let firsts = [(0, &data[..8]), (1, &meta[..8])];
     let (mut data, mut meta) = (data[8..].chunks(CHUNK_BYTES), meta[8..].chunks(CHUNK_BYTES));
@@ -285,7 +285,7 @@ fn interleaved(data: &[u8], meta: &[u8]) -> Vec<u8> {
     script(firsts.into_iter().chain(rest.flatten().flatten()))
 }
 
-/// One stream, with the newest version and all features agreed after its beginning.
+/// Builds a `peer_packet` seed from one stream. The newest version and all features apply after its first chunk.
 fn one_stream(kind: u8, stream: &[u8]) -> Vec<u8> {
     let first = std::iter::once((0, &stream[..stream.len().min(CHUNK_BYTES)]));
     let rest = stream.get(CHUNK_BYTES..).unwrap_or_default().chunks(CHUNK_BYTES).map(|bytes| (0xff, bytes));
@@ -296,8 +296,7 @@ fn one_stream(kind: u8, stream: &[u8]) -> Vec<u8> {
 
 type End = (u32, u16);
 
-/// What each node said on its first data stream and its first meta stream, each beginning with the packet that says which
-/// of the two it is.
+/// Returns each node's first data stream and first meta stream, each starting with its initial packet.
 fn conversations(capture: &[u8]) -> Vec<[Vec<u8>; 2]> {
     let flows = flows(capture);
     let mut senders: BTreeMap<u32, [Option<Vec<u8>>; 2]> = BTreeMap::new();
@@ -322,8 +321,8 @@ fn conversations(capture: &[u8]) -> Vec<[Vec<u8>; 2]> {
     .collect()
 }
 
-/// The bytes of each direction of each connection: classic pcap, Ethernet, IPv4, TCP. What was sent twice is kept once;
-/// seeds need not be more exact than that.
+/// Reassembles each direction of each TCP connection in a capture (classic pcap, Ethernet, IPv4). It only drops
+/// retransmissions, which is exact enough for seeds.
 fn flows(capture: &[u8]) -> BTreeMap<(End, End), Vec<u8>> {
     let mut flows: BTreeMap<(End, End), (Option<u32>, Vec<u8>)> = BTreeMap::new();
     let mut rest = capture.get(24..).unwrap_or_default();
@@ -342,7 +341,7 @@ fn flows(capture: &[u8]) -> BTreeMap<(End, End), Vec<u8>> {
     flows.into_iter().map(|(ends, (_, bytes))| (ends, bytes)).collect()
 }
 
-/// Sender, receiver, sequence number and data of a segment that has data.
+/// Returns the endpoints, sequence number and payload of a TCP segment, or `None` if it has no payload.
 fn segment(frame: &[u8]) -> Option<((End, End), u32, &[u8])> {
     let u16_at = |at: usize| Some(u16::from_be_bytes(*frame.get(at..)?.first_chunk()?));
     let u32_at = |at: usize| Some(u32::from_be_bytes(*frame.get(at..)?.first_chunk()?));

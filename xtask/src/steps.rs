@@ -19,7 +19,7 @@ pub(crate) struct Step {
 
 /// What a step does.
 pub(crate) enum Work {
-    /// Cargo with these arguments, and these variables where they are not set already.
+    /// Runs cargo with `arguments`, and with the variables in `environment` unless they are already set.
     Cargo { arguments: &'static [&'static str], environment: &'static [(&'static str, &'static str)] },
     /// `cargo test --release` of one test target, with these variables as above.
     Target { target: &'static str, environment: &'static [(&'static str, &'static str)] },
@@ -50,16 +50,16 @@ pub(crate) const fn target(name: &'static str, heading: &'static str) -> Step {
 pub(crate) const SEEDS: u64 = 1_000_000;
 /// From this seed on the simulator draws only high-fault runs.
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
-/// And from this one on pairs with two Primaries, of which so many are known to hold.
+/// From this seed on the simulator draws pairs with two Primaries. The first `TWO_PRIMARIES_HELD` are known to pass.
 const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
 const TWO_PRIMARIES_HELD: u64 = 50_000;
-/// Likewise of pairs with many split brains, and policies for them.
+/// From this seed on the simulator draws pairs with frequent split brains and policies to resolve them.
 const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
 const SPLIT_BRAINS_HELD: u64 = 50_000;
 /// Likewise of pairs whose operator acts at any moment.
 const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
 const RESTLESS_HELD: u64 = 20_000;
-/// Likewise of pairs that use what only shimai has.
+/// From this seed on the simulator draws pairs that use shimai's protocol extensions.
 const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
 const AMONG_OURS_HELD: u64 = 50_000;
 
@@ -68,13 +68,13 @@ const PACKAGES: Step = function("packages", "Debian packages that the tests use"
 
 const CLUSTER_TESTS: &[&str] = &["test", "--locked", "--release", "--test", "cluster", "--", BUT_UNITS, BUT_WORKLOADS];
 
-/// What `cargo xtask interop` runs.
+/// The steps of `cargo xtask interop`.
 pub(crate) const INTEROP_ONLY: &[Step] = &[
     function("packages", "Debian packages that the tests use", || packages::install_for(|step| step == "interop")),
     tiers::INTEROP,
 ];
 
-/// The long runs. Counts are taken from the environment where it has them.
+/// The steps of `cargo xtask full`, the long runs. Environment variables override their counts.
 pub(crate) const FULL: &[Step] = &[
     PACKAGES,
     function("system", "every step of `test`, with all tests of every system suite", tiers::run_system),
@@ -281,7 +281,8 @@ pub(crate) const FULL: &[Step] = &[
         work: Work::Cargo {
             arguments: CLUSTER_TESTS,
             environment: &[
-                // Five clusters, one with two at a time, a pair that fences and one with a quorum disk.
+                // Five clusters with one fault at a time, one with two, a pair with fencing, and a pair with a quorum
+                // disk.
                 ("SHIMAI_CLUSTER_ROUNDS", "100"),
                 ("SHIMAI_CLUSTER_MOVES", "100"),
                 ("RUST_TEST_THREADS", "8"),
@@ -304,7 +305,7 @@ pub(crate) const FULL: &[Step] = &[
         heading: "the tests of crates/io under AddressSanitizer",
         work: Work::Function(address_sanitizer),
     },
-    // Last, since they need the network.
+    // These come last, since they need the network.
     Step { name: "deny", heading: "licences and sources of dependencies", work: Work::Function(deny) },
     Step {
         name: "advisories",
@@ -335,7 +336,7 @@ pub(crate) const BENCH: &[Step] = &[
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
 ];
 
-/// What is given to users.
+/// The steps of `cargo xtask dist`, which build the release files.
 pub(crate) const DIST: &[Step] = &[
     function("deb", "target/dist/shimai.deb", dist::deb),
     function("static", "target/dist/shimai, which needs no library", dist::static_program),
@@ -382,13 +383,14 @@ fn deny() -> Result<()> {
     run(Command::new("cargo").args(["deny", "check", "bans", "licenses", "sources"]))
 }
 
-/// Apart from `deny`, since the list is fetched from GitHub and a failure may be the network's.
+/// Checks security advisories. It is separate from `deny`, because the database comes from GitHub and the network may
+/// fail.
 fn advisories() -> Result<()> {
     ensure_cargo_command("deny")?;
     run(Command::new("cargo").args(["deny", "check", "advisories"]))
 }
 
-/// The one folder that has `unsafe`; leaks count too.
+/// Tests `crates/io`, the only crate with `unsafe`, under AddressSanitizer. Leaks also fail.
 fn address_sanitizer() -> Result<()> {
     let mut command = crate::run::cargo();
     command.args([
@@ -412,7 +414,7 @@ pub(crate) fn ensure_cargo_command(name: &str) -> Result<()> {
     run(Command::new("cargo").args(["install", &format!("cargo-{name}"), "--locked"]))
 }
 
-/// What a program prints; its failure is ours.
+/// Runs a program and returns its standard output. Fails if the program fails.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
     if !output.status.success() {
@@ -421,7 +423,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Runs a program in the foreground; its failure is ours.
+/// Runs a program in the foreground. Fails if the program fails.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot run {command:?}"))?;
     if !status.success() {

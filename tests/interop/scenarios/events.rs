@@ -1,9 +1,9 @@
-//! What each side tells those who watch: our events against those of `drbdsetup` on a kernel with DRBD 8.4.
+//! Compares shimai's `events2` output with that of `drbdsetup` on kernel DRBD 8.4.
 
 use crate::harness::wait::{SHORT, until};
 use crate::pair::{Lab, Pair, Side, options};
 
-/// What DRBD 9 has and 8.4 has not.
+/// Event fields that DRBD 9 and shimai have, but 8.4 lacks.
 const ONLY_OURS: [&str; 10] = [
     "force-io-failures",
     "may_promote",
@@ -17,7 +17,7 @@ const ONLY_OURS: [&str; 10] = [
     "rs-in-flight",
 ];
 
-/// The lines, sorted, without what only 9 has and without the peer's name, of which 8.4 knows none.
+/// Returns the event lines sorted, without DRBD 9's additions and the peer's name, which 8.4 does not know.
 fn comparable(text: &str) -> Vec<String> {
     let lines = text.lines().filter(|line| line.split(' ').nth(1) != Some("path"));
     let mut lines: Vec<String> =
@@ -34,13 +34,13 @@ fn word(word: &str) -> Option<String> {
     }
 }
 
-/// Keys without values, which are counters and differ.
+/// Strips the values from event lines, because counters differ between the nodes.
 fn keys(lines: &[String]) -> Vec<String> {
     let key = |word: &str| word.split(':').next().unwrap_or_default().to_owned();
     lines.iter().map(|line| line.split(' ').map(key).collect::<Vec<_>>().join(" ")).collect()
 }
 
-/// Both sides tell the same of the same: in every role, with counters, and when a role changes.
+/// Checks that both implementations report the same events in each role, with statistics, and on a role change.
 pub(crate) fn told_alike(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     let ours = |words: &str| pair.ours.ok(&words.split(' ').collect::<Vec<_>>());
@@ -65,7 +65,7 @@ pub(crate) fn told_alike(lab: &mut Lab, actor: Side) {
     seen("exists -");
     pair.demote(actor);
     pair.promote(actor.other());
-    // The same, seen from the other side.
+    // After the role swap, each node must report what the other did before.
     until("both have told of it", SHORT, || {
         let now = (dump(actor), dump(actor.other()));
         if now == (secondary.clone(), primary.clone()) { Ok(()) } else { Err(format!("{now:#?}")) }
@@ -74,7 +74,7 @@ pub(crate) fn told_alike(lab: &mut Lab, actor: Side) {
         Side::Ours => ["role:Primary", "role:Secondary"],
         Side::Kernels => ["role:Secondary", "role:Primary"],
     };
-    // In the words that our own tests expect of us.
+    // These are the same lines that shimai's own tests expect.
     seen(&format!("change resource name:data {own}"));
     seen(&format!("change connection name:data peer-node-id:- conn-name:- {of_peer}"));
     pair.kernel().sh("kill $(cat /run/events.pid)");

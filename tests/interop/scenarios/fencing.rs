@@ -1,10 +1,11 @@
-//! Fencing opposite the kernel: who outdates whom at a parting, and a Primary that froze and has its peer back.
+//! Tests DRBD fencing against the kernel: outdating on disconnect, and a suspended Primary whose peer returns.
 
 use crate::harness::Options;
 use crate::harness::wait::{LONG, until};
 use crate::pair::{Lab, Pair, Side, bytes, options};
 
-/// A Primary leaves, then is left: each time the other one's disk is old from then on, and nobody is fenced.
+/// Disconnects first from the Primary, then from the Secondary. Each time the Secondary becomes Outdated without being
+/// fenced.
 pub(crate) fn partings(lab: &mut Lab, actor: Side) {
     let disk = vec!["fencing resource-and-stonith"];
     let handlers = vec![r#"fence-peer "exit 1""#];
@@ -25,7 +26,7 @@ pub(crate) fn partings(lab: &mut Lab, actor: Side) {
     }
 }
 
-/// The handler knows nothing, so writes are held until the peer is back; then it gets what was under way.
+/// The fence-peer handler fails, so writes are suspended until the peer returns and receives the writes in flight.
 pub(crate) fn frozen_and_back(lab: &mut Lab, actor: Side) {
     let disk = vec!["fencing resource-and-stonith"];
     let handlers = vec![r#"fence-peer "exit 1""#];
@@ -49,7 +50,7 @@ pub(crate) fn frozen_and_back(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// Half way through a change-over: our node is in a cluster, and its peer knows nothing of that.
+/// Tests a half-finished migration: shimai's node is in a cluster that its kernel peer knows nothing about.
 pub(crate) fn under_the_manager(lab: &mut Lab, _: Side) {
     let pair = Pair::serving(lab, &Options { disk: vec!["fencing resource-and-stonith"], ..options() }, Side::Kernels);
     pair.write(Side::Kernels, 0, &bytes(1, 64 << 10));

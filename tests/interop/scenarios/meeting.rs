@@ -1,17 +1,17 @@
-//! Two nodes that get to know each other, part, and change roles.
+//! Scenarios for the handshake, disconnects and role changes.
 
 use crate::harness::Options;
 use crate::harness::disks::{read_at, write_at};
 use crate::pair::{Lab, Pair, Side, bytes, options};
 
-/// Both disks are declared equal by one of them.
+/// The actor skips the initial resync with `new-current-uuid --clear-bitmap`.
 pub(crate) fn skip_the_initial_sync(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, 4096));
     pair.assert_identical();
 }
 
-/// Disks that have never met and hold different things; one node is forced, and its data counts.
+/// Two new disks hold different data. The force-promoted actor's data must win.
 pub(crate) fn initial_sync(lab: &mut Lab, actor: Side) {
     let pair = Pair::connected(lab, &options());
     for (seed, side) in [(7, actor), (8, actor.other())] {
@@ -33,7 +33,7 @@ pub(crate) fn with_a_secret(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// The actor knows another secret: the kernel gives up; we say so, and go on looking.
+/// The actor has a different secret. The kernel goes StandAlone, while shimai reports the reason and keeps trying.
 pub(crate) fn with_another_secret(lab: &mut Lab, actor: Side) {
     let net = vec!["cram-hmac-alg sha1", r#"shared-secret "a secret of both""#];
     let mut pair = Pair::new(lab, &Options { net, ..options() });
@@ -48,7 +48,7 @@ pub(crate) fn with_another_secret(lab: &mut Lab, actor: Side) {
     assert!(reason.contains("authentication") || reason.contains("secret"), "{reason}");
 }
 
-/// The roles go to and fro, each time with writes; whoever leaves misses some of them.
+/// Swaps roles repeatedly, with writes while the Secondary is disconnected in each round.
 pub(crate) fn roles_and_partings(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     let mut primary = actor;
@@ -65,7 +65,7 @@ pub(crate) fn roles_and_partings(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// A second Primary is refused by either.
+/// Both implementations refuse a second Primary.
 pub(crate) fn second_primary(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     match actor.other() {
@@ -82,7 +82,7 @@ pub(crate) fn second_primary(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// The Primary is gone; the other one is promoted and goes on. The first comes back as it was: with nothing of its own.
+/// The Primary goes down, and the peer is promoted and writes. The old Primary returns without changes of its own.
 pub(crate) fn failover(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(5, 1 << 20));

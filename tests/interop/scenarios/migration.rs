@@ -1,5 +1,4 @@
-//! Disks change hands: what a kernel's node wrote is attached by ours and the other way round, and nothing is copied that
-//! both have.
+//! Swaps disks between the kernel and shimai. Each must attach the other's disk, and resync only what differs.
 
 use crate::harness::cluster::moved_kib;
 use crate::pair::{Lab, Pair, Side, bytes, options};
@@ -7,13 +6,13 @@ use std::fs;
 
 const MIB: u64 = 1 << 20;
 
-/// Both nodes are down; each gets the other's disk, with data and metadata.
+/// Swaps the contents of the two disks, data and metadata. Both resources must be down.
 fn exchange_disks(pair: &Pair) {
     let (ours, theirs) = (&pair.ours.disks[0], pair.kernel().disk(0));
     pair.kernel().sh("sync; blockdev --flushbufs /dev/vda");
     let ours_now = fs::read(ours).expect("the file is ours");
     fs::copy(&theirs, ours).expect("there is room");
-    // In place: the emulator has it open.
+    // Overwrite in place, because QEMU has the file open.
     fs::OpenOptions::new()
         .write(true)
         .open(&theirs)
@@ -22,7 +21,7 @@ fn exchange_disks(pair: &Pair) {
     pair.kernel().sh("blockdev --flushbufs /dev/vda; echo 3 > /proc/sys/vm/drop_caches");
 }
 
-/// A pair that was in sync is in sync.
+/// Disks that were in sync need no resync after the swap.
 pub(crate) fn equal_disks(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     (0..8).for_each(|number| pair.write(actor, number * 5 * MIB, &bytes(number, 256 << 10)));
@@ -40,7 +39,7 @@ pub(crate) fn equal_disks(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// One disk has missed writes: exactly these are copied, whoever has the disks now.
+/// One disk has missed writes. Exactly those are resynced after the swap.
 pub(crate) fn old_disk(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
@@ -58,7 +57,7 @@ pub(crate) fn old_disk(lab: &mut Lab, actor: Side) {
     assert!(pair.read(actor, 13 * MIB, 64 << 10) == bytes(3, 64 << 10), "the newer data is there");
 }
 
-/// A Primary has died with the disk that changes hands: its activity log says what may differ.
+/// Swaps a crashed Primary's disk. Its activity log determines what is resynced.
 pub(crate) fn crashed_disk(lab: &mut Lab, actor: Side) {
     let mut pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
@@ -76,7 +75,7 @@ pub(crate) fn crashed_disk(lab: &mut Lab, actor: Side) {
     pair.act(actor, "up data");
     pair.act(actor.other(), "up data");
     pair.assert_identical();
-    // One extent of the activity log is hot, and the first MiB of it is equal already.
+    // One activity log extent is active, although its first MiB is already equal.
     let moved = moved_kib(&pair.ours);
     assert!((1..=8192).contains(&moved), "{moved} KiB copied");
 }

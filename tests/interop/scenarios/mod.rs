@@ -1,4 +1,4 @@
-//! What two nodes do together, each thing with either of them as the one that acts.
+//! The table of interoperability scenarios. Most run once with each implementation as the actor.
 
 mod congestion;
 mod events;
@@ -18,13 +18,13 @@ mod writes;
 
 use crate::pair::{Lab, Side};
 
-/// One test.
+/// One test: a scenario and its actor.
 pub(crate) struct Row {
     pub(crate) scenario: &'static str,
-    /// Who is Primary, source, or asks.
+    /// The node that is Primary, is the resync source, or issues the command.
     pub(crate) actor: Side,
     pub(crate) play: fn(&mut Lab, Side),
-    /// Whether a second machine takes part.
+    /// True if the scenario needs a second VM.
     pub(crate) wants_twin: bool,
 }
 
@@ -34,8 +34,8 @@ impl Row {
     }
 }
 
-/// Rows with either actor; with `=> two_machines`, the kernel's row is one of two kernels. Then rows that begin with two kernels,
-/// and rows in which ours acts.
+/// Builds the table from three lists: scenarios for both actors, scenarios that start with two kernels, and scenarios
+/// with only shimai as the actor. In the first list, `=> two_machines` makes the kernel's row use two kernels.
 macro_rules! both_ways {
     ($($scenario:literal $play:path $(=> $machines:ident)?,)+; $($only:literal $part:path,)+; $($own:literal $act:path,)+) => {
         &[$(
@@ -54,7 +54,7 @@ macro_rules! both_ways {
     };
 }
 
-/// All of them.
+/// All interoperability tests.
 pub(crate) const TABLE: &[Row] = both_ways![
     "skip the initial sync" meeting::skip_the_initial_sync,
     "initial sync" meeting::initial_sync,

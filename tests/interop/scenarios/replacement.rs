@@ -1,5 +1,5 @@
-//! Two kernels are replaced by two of ours, one after the other, and the file system that is written on stays mounted all the
-//! time. What is done here is what `docs/guide/migration.md` tells an operator to do, step by step.
+//! Replaces two kernel nodes with shimai, one at a time, while a file system stays mounted and in use. The steps follow
+//! `docs/guide/migration.md`.
 //!
 //! ```text
 //!           bravo: the mount is here             alpha
@@ -18,9 +18,10 @@ use crate::pair::{KERNEL_ALPHA, Lab, OUR_ALPHA, Side, options};
 use std::path::PathBuf;
 
 const PORT: u16 = 10809;
-/// Of the volume on a disk of the machines: 64 MiB without superblock, activity log and bitmap.
+/// A shell expression for the volume's size in sectors: 64 MiB minus the metadata.
 const VOLUME: &str = "$(blockdev --getsz /dev/drbd0)";
-/// What was written while a node was away; a resync of everything would be four times as much.
+/// The limit for all resyncs, which cover only writes missed by an absent node. A full resync would be four times as
+/// large.
 const COPIED_KIB_MAX: u64 = 16 << 10;
 
 fn text(two_primaries: bool) -> String {
@@ -33,7 +34,7 @@ fn text(two_primaries: bool) -> String {
     options.text(&files).replace(OUR_ALPHA, KERNEL_ALPHA)
 }
 
-/// Waits until a node's text says so.
+/// Repeats `command` until its output contains all parts of `what`, which are separated by " and ".
 fn wait(machine: &Machine, command: &str, what: &str) {
     until(&format!("{}: {what}", machine.name), LONG, || {
         let seen = machine.try_sh(command).out;
@@ -44,11 +45,11 @@ fn wait(machine: &Machine, command: &str, what: &str) {
 const KERNELS: &str = "cat /proc/drbd";
 const OURS: &str = "shimai proc";
 
-/// Our daemon takes the place of the kernel's DRBD on a machine: same file, same disk.
+/// Replaces kernel DRBD with shimai on a VM, using the same configuration file and disk.
 fn replace(machine: &Machine, address: &str) {
     machine.sh("drbdadm down data");
     machine.put("/etc/drbd.conf", text(true).as_bytes());
-    // What is there, libraries in use, is not written again.
+    // cpio skips existing files, so libraries in use are not overwritten.
     machine.sh("cd / && { cpio -id < /dev/vdc 2> /dev/null; [ -x /usr/sbin/shimai ]; }");
     machine.sh("modprobe vsock_loopback");
     machine.sh(&format!("shimai daemon --nbd-listen {address}:{PORT} --nbd-vsock {PORT} > /run/shimaid.log 2>&1 &"));
@@ -57,7 +58,7 @@ fn replace(machine: &Machine, address: &str) {
     wait(machine, OURS, "cs:Connected and ds:UpToDate/UpToDate and oos:0");
 }
 
-/// The device below the mounted file system becomes another one; what is written meanwhile waits.
+/// Switches the device mapper target under the mounted file system to `device`. Writes wait meanwhile.
 fn exchange(machine: &Machine, device: &str) {
     machine.sh(&format!(
         "dmsetup suspend data && dmsetup load data --table \"0 $(cat /run/sectors) linear {device} 0\" && dmsetup resume data"
@@ -95,7 +96,7 @@ pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
     bravo.sh("/run/writer > /run/writer.log 2>&1 &");
     writes_on(bravo);
 
-    // 1: the Secondary. Meanwhile the Primary is told that there may be two of them.
+    // 1: replace the Secondary. Meanwhile, allow two Primaries on the Primary.
     alpha.sh("drbdadm down data");
     bravo.put("/etc/drbd.conf", text(true).as_bytes());
     bravo.sh("drbdadm adjust data");
@@ -103,17 +104,17 @@ pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
     wait(bravo, KERNELS, "cs:Connected and ds:UpToDate/UpToDate");
     writes_on(bravo);
 
-    // 2: the mount is moved to alpha's volume.
+    // 2: move the mount to alpha's volume.
     alpha.sh("shimai primary data");
     bravo.sh(&format!("nbd-client {KERNEL_ALPHA} {PORT} /dev/nbd0 -N data"));
     exchange(bravo, "/dev/nbd0");
     writes_on(bravo);
 
-    // 3: the former Primary.
+    // 3: replace the former Primary.
     replace(bravo, "127.0.0.1");
     writes_on(bravo);
 
-    // 4: the mount is moved back; there is one Primary again.
+    // 4: move the mount back, leaving one Primary.
     bravo.sh("shimai primary data && nbd-client -unix /run/shimai/data.nbd /dev/nbd1 -N data");
     exchange(bravo, "/dev/nbd1");
     bravo.sh("nbd-client -d /dev/nbd0");
@@ -132,7 +133,7 @@ pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
     });
     bravo.sh("echo 3 > /proc/sys/vm/drop_caches; md5sum -c /run/sums > /dev/null");
     bravo.sh("umount /mnt && fsck.ext4 -f -n /dev/dm-0");
-    // Only this kernel is sure to have vsock. The byte is of ext4's magic number.
+    // Test vsock here, because only this kernel is sure to have it. The byte is part of ext4's magic number.
     let over_vsock = format!("driver=nbd,export=data,server.type=vsock,server.cid=1,server.port={PORT}");
     bravo.sh(&format!("qemu-io -r -c 'read -P 0x53 1080 1' --image-opts {over_vsock}"));
     bravo.sh("dmsetup remove data && nbd-client -d /dev/nbd1 && shimai secondary data");
@@ -148,12 +149,12 @@ pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
     assert!(difference.is_none(), "{}", difference.unwrap_or_default());
 }
 
-/// Of a line that tells of the beginning of a resync: `(will sync 12 KB [3 bits set])`.
+/// Parses the KiB from a resync start message such as `(will sync 12 KB [3 bits set])`.
 fn kib_of_resync(line: &str) -> Option<u64> {
     line.split_once("(will sync ")?.1.split(' ').next()?.parse().ok()
 }
 
-/// A new file every tenth of a second, durable before its digest is noted beside the volume.
+/// A script that writes and syncs a new file every 0.1 s, then records its checksum outside the volume.
 const WRITER: &str = "#!/bin/busybox sh
 n=0
 while [ ! -e /run/stop ]; do

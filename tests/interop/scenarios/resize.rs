@@ -1,4 +1,4 @@
-//! The disks grow, or the volume shrinks: the actor asks for it, and both nodes come to one size and one content.
+//! Resize scenarios. The actor grows or shrinks the volume, and both nodes must end with the same size and data.
 
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::{SHORT, until};
@@ -6,7 +6,7 @@ use crate::pair::{Lab, Pair, Side, bytes, options};
 
 const MIB: u64 = 1 << 20;
 const GROWN_MIB: u64 = 96;
-/// What a disk of 96 MiB has room for, beside v08 metadata.
+/// The usable sectors of a 96 MiB disk with v08 metadata.
 const GROWN_SECTORS: u64 = 196_528;
 const SHRUNK_SECTORS: u64 = 40 * 2048;
 
@@ -22,7 +22,7 @@ fn resize(pair: &Pair, actor: Side, words: &str) {
     }
 }
 
-/// Waits for those words in the kernel's log; all of it.
+/// Waits until the kernel log contains `words`, and returns the whole log.
 fn logged(pair: &Pair, words: &str) -> String {
     until(words, SHORT, || {
         let log = pair.kernel().sh("dmesg");
@@ -30,7 +30,7 @@ fn logged(pair: &Pair, words: &str) -> String {
     })
 }
 
-/// What `drbdmeta` says of our disk, which nobody has in use.
+/// Returns the agreed size that `drbdmeta` reads from shimai's disk, which must not be in use.
 fn agreed_sectors(pair: &Pair) -> u64 {
     let mut command = tool("drbdmeta");
     command.args(["--force", "-", "v08"]).arg(&pair.ours.disks[0]).args(["internal", "dump-md"]);
@@ -39,7 +39,7 @@ fn agreed_sectors(pair: &Pair) -> u64 {
     line.trim_end_matches(';').parse().expect("a number")
 }
 
-/// The new end can be used on either node, and the disks can be read by others.
+/// Checks that the new end of the volume is usable on both nodes, and that drbdmeta reads the new size.
 fn use_all(pair: &Pair, primary: Side, sectors: u64) {
     pair.wait_sizes(sectors);
     pair.wait_in_sync();
@@ -55,7 +55,7 @@ fn use_all(pair: &Pair, primary: Side, sectors: u64) {
     assert_eq!(agreed_sectors(pair), sectors);
 }
 
-/// Both disks have grown; whoever asks, the Primary is the source of what was added.
+/// Grows both disks. Whichever node runs `resize`, the Primary is the source for the new area.
 pub(crate) fn grown(lab: &mut Lab, actor: Side) {
     for primary in [actor, actor.other()] {
         let pair = Pair::serving(lab, &options(), primary);
@@ -79,7 +79,7 @@ pub(crate) fn assumed_clean(lab: &mut Lab, actor: Side) {
     pair.wait_sizes(GROWN_SECTORS);
     logged(&pair, "Resync of new storage suppressed with --assume-clean");
     pair.wait_in_sync();
-    // What was added holds each node's old metadata, so the disks are not the same: that is for the operator to know.
+    // The new area holds each node's old metadata, so the disks differ. That is the operator's responsibility.
     let end = GROWN_SECTORS * 512 - 65_536;
     pair.write(actor, end, &bytes(7, 65_536));
     pair.wait_in_sync();
@@ -88,7 +88,7 @@ pub(crate) fn assumed_clean(lab: &mut Lab, actor: Side) {
     assert_eq!(pair.read(actor.other(), end, 65_536), bytes(7, 65_536));
 }
 
-/// To a size that is told; and back to all there is.
+/// Shrinks the volume to a given size, then grows it back to the maximum.
 pub(crate) fn shrunk(lab: &mut Lab, actor: Side) {
     for primary in [actor, actor.other()] {
         let pair = Pair::serving(lab, &options(), primary);
@@ -104,14 +104,15 @@ pub(crate) fn shrunk(lab: &mut Lab, actor: Side) {
     }
 }
 
-/// The actor's disk grows unseen; it finds its metadata. The other's grows in use, and the actor asks.
+/// The actor's disk grows while it is down, and the actor must find its metadata. The peer's disk grows online. The
+/// actor then runs `resize`.
 pub(crate) fn grown_while_down(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor.other());
     pair.write(actor.other(), 3 * MIB, &bytes(1, MIB as usize));
     pair.wait_in_sync();
     pair.act(actor, "down data");
     if actor == Side::Ours {
-        // It writes its superblock as it parts, and complains if that is no longer at the end of the disk.
+        // The kernel writes its superblock on disconnect, and complains if that is no longer at the end of the disk.
         until("the kernel has seen us go", SHORT, || {
             let state = pair.kernel().sh("drbdadm cstate data");
             if ["WFConnection", "StandAlone"].contains(&state.trim()) { Ok(()) } else { Err(state) }
@@ -119,7 +120,7 @@ pub(crate) fn grown_while_down(lab: &mut Lab, actor: Side) {
     }
     pair.set_disk_sizes(GROWN_MIB);
     if actor == Side::Kernels {
-        // `up` does it too, where the file of the last size is.
+        // `up` would do this too, if the file with the last known size exists.
         pair.kernel().sh("drbdadm check-resize data");
     }
     pair.act(actor, "up data");

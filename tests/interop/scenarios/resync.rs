@@ -1,4 +1,4 @@
-//! What a node missed is made up for, and no more than that.
+//! Resync scenarios: a node receives the writes that it missed, and nothing more.
 
 use crate::harness::Options;
 use crate::harness::cluster::moved_kib;
@@ -8,7 +8,7 @@ use crate::pair::{DEVICE, Lab, Pair, Side, bytes, options};
 
 const MIB: u64 = 1 << 20;
 
-/// The cable is cut under a Primary that writes on; afterwards exactly that is moved.
+/// Cuts the link and writes on the Primary. The resync must transfer exactly those writes.
 fn after_a_cut(lab: &mut Lab, actor: Side, options: &Options) {
     let pair = Pair::serving(lab, options, actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
@@ -33,7 +33,7 @@ pub(crate) fn plain_bitmap(lab: &mut Lab, actor: Side) {
     after_a_cut(lab, actor, &Options { net: vec!["use-rle no"], ..options() });
 }
 
-/// Most of what may differ is equal: only digests are moved for that.
+/// Most marked blocks are equal, so the resync transfers only their checksums.
 pub(crate) fn checksums(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &Options { net: vec!["csums-alg crc32c"], ..options() }, actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
@@ -47,7 +47,7 @@ pub(crate) fn checksums(lab: &mut Lab, actor: Side) {
     assert!(moved < 512, "{moved} KiB moved");
 }
 
-/// What was emptied meanwhile is said to be empty, and not moved.
+/// Zeroed ranges are resynced as deallocations, without transferring data.
 pub(crate) fn thin(lab: &mut Lab, actor: Side) {
     let options = Options { disk: vec!["rs-discard-granularity 65536"], ..options() };
     let pair = Pair::serving(lab, &options, actor);
@@ -67,7 +67,7 @@ pub(crate) fn thin(lab: &mut Lab, actor: Side) {
     assert!(moved < 128, "{moved} KiB moved");
 }
 
-/// The actor takes the other's data, all of it.
+/// `invalidate` makes the actor the target of a full resync.
 pub(crate) fn invalidate(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor.other());
     pair.write(actor.other(), 5 * MIB, &bytes(3, MIB as usize));
@@ -77,20 +77,20 @@ pub(crate) fn invalidate(lab: &mut Lab, actor: Side) {
     assert_holds(&pair, 3);
 }
 
-/// The disk has other bytes than its node thinks, where nothing is marked: only a full resync finds them.
+/// Corrupts a node's disk without marking anything, so that only a full resync repairs it.
 fn spoil(pair: &Pair, side: Side) {
     pair.wait_in_sync();
     [5, 30].into_iter().for_each(|place| write_at(&pair.file(side), place * MIB, &bytes(77, 64 << 10)));
 }
 
-/// What was written counts, not what was spoilt.
+/// Asserts that shimai's disk has the written data and none of the corruption.
 fn assert_holds(pair: &Pair, seed: u64) {
     let file = pair.file(Side::Ours);
     assert!(read_at(&file, 5 * MIB, MIB as usize) == bytes(seed, MIB as usize), "what was written is there");
     assert!(read_at(&file, 30 * MIB, 64 << 10).iter().all(|byte| *byte == 0), "and nothing where nothing was written");
 }
 
-/// The actor gives the other its data, all of it.
+/// `invalidate-remote` makes the actor the source of a full resync.
 pub(crate) fn invalidate_remote(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 5 * MIB, &bytes(4, MIB as usize));
@@ -100,7 +100,7 @@ pub(crate) fn invalidate_remote(lab: &mut Lab, actor: Side) {
     assert_holds(&pair, 4);
 }
 
-/// Our daemon is killed: as the Primary under load, or as the Secondary of a kernel that writes on.
+/// Kills shimaid, either as the Primary under load or as the Secondary of a kernel that keeps writing.
 pub(crate) fn killed_daemon(lab: &mut Lab, actor: Side) {
     let mut pair = Pair::serving(lab, &options(), actor);
     if actor == Side::Ours {
@@ -129,7 +129,7 @@ pub(crate) fn killed_daemon(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// The kernel's machine loses its power: as the Primary, or as the Secondary of ours.
+/// Powers the kernel's VM off, as the Primary or as the Secondary.
 pub(crate) fn pulled_plug(lab: &mut Lab, actor: Side) {
     let mut pair = Pair::serving(lab, &options(), actor);
     let written: Vec<_> = (0..8).map(|number| (number * 3 * MIB, bytes(number, 64 << 10))).collect();

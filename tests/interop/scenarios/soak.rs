@@ -1,6 +1,5 @@
-//! Everything that happens to a pair, at random, again and again: roles change, cables are cut, daemons are killed, disks go,
-//! the power fails, all of it under applications that write on, and often in the middle of a resync. What was acknowledged is kept
-//! beside, and compared with both disks after each round.
+//! A soak test with random role changes, link cuts, daemon kills, detaches and power losses, under continuous writes
+//! and often during a resync. After each round both disks are compared with a record of the acknowledged writes.
 
 use crate::harness::disks::read_at;
 use crate::harness::load::{BLOCK, Dice, Ledger, Load};
@@ -10,33 +9,33 @@ use crate::pair::{DEVICE, Lab, Pair, Side, bytes, options};
 use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
-/// What is written between the happenings, one write after the other.
+/// The size of the area for the sequential writes between events.
 const BYTES: u64 = 52 * MIB;
-/// Blocks that are written all the while, behind that; with the metadata 64 MiB are full.
+/// The blocks of the continuous background load. They follow `BYTES`, and with the metadata fill the 64 MiB.
 const BUSY_BLOCKS: std::ops::Range<u64> = BYTES / BLOCK..BYTES / BLOCK + 1900;
-/// So many writes a kernel is given to do.
+/// The number of background writes prepared for the kernel per round.
 const WRITES_GIVEN: usize = 500;
 
-/// What one round does.
+/// The event of one round.
 #[derive(Clone, Copy, Debug)]
 enum Happening {
-    /// The cable is cut and mended.
+    /// The link is cut and restored.
     Cut,
     Disconnect,
     Switch,
-    /// The Secondary dies and comes back.
+    /// The Secondary crashes and restarts.
     SecondaryDies,
-    /// The Primary dies, the other one is promoted.
+    /// The Primary crashes, and the peer is promoted.
     PrimaryDies,
     SecondaryDetaches,
     PrimaryDetaches,
     Invalidate,
-    /// The Secondary dies, or the cable is cut, while it gets everything anew.
+    /// The Secondary crashes during a full resync. `TargetIsCutOff` cuts the link instead.
     TargetDies,
     TargetIsCutOff,
-    /// The Primary dies while the other one gets everything anew: nobody else has the data.
+    /// The Primary crashes during a full resync, when it has the only good copy.
     SourceDies,
-    /// Both die, the Primary's role goes to either.
+    /// Both nodes crash, and either is promoted afterwards.
     BothDie,
 }
 
@@ -55,21 +54,21 @@ const HAPPENINGS: &[Happening] = &[
     Happening::BothDie,
 ];
 
-/// Applications of the Primary.
+/// The background load on the Primary.
 enum Work {
     Ours(Load),
-    /// Block and number of each write, in their order.
+    /// The kernel's load: the block and number of each write, in order.
     Kernels(Vec<(u64, u64)>),
 }
 
 struct Soak<'a> {
     pair: Pair<'a>,
     work: Option<Work>,
-    /// Of the busy blocks.
+    /// The ledger of `BUSY_BLOCKS`.
     ledger: Ledger,
     primary: Side,
     dice: Dice,
-    /// What the volume must hold.
+    /// The expected contents of the first `BYTES` of the volume.
     shadow: Vec<u8>,
     written: u64,
 }
@@ -118,7 +117,7 @@ impl Soak<'_> {
         until("the kernel's applications write", LONG, || if self.kernels_writes() > 2 { Ok(()) } else { Err("no") });
     }
 
-    /// How many of the writes that were given to the kernel it has acknowledged.
+    /// Returns how many of the prepared writes the kernel has acknowledged.
     fn kernels_writes(&self) -> usize {
         self.pair.kernel().sh("cat /run/work.done").trim().parse().expect("a number")
     }
@@ -127,7 +126,7 @@ impl Soak<'_> {
         writes[..acknowledged].iter().for_each(|(block, number)| self.ledger.settle(*block, *number));
     }
 
-    /// The applications end, undisturbed.
+    /// Stops the background load, and asserts that it saw no error.
     fn end_work(&mut self) {
         match self.work.take() {
             None => {}
@@ -147,7 +146,7 @@ impl Soak<'_> {
         }
     }
 
-    /// The Primary dies under its applications: what they had been told counts, the rest may be there.
+    /// Crashes `side`. If it is the Primary, its acknowledged writes must survive, and the others may.
     fn die(&mut self, side: Side) {
         let work = if side == self.primary { self.work.take() } else { None };
         if let Some(Work::Kernels(writes)) = &work {
@@ -274,12 +273,13 @@ impl Soak<'_> {
     }
 }
 
-/// Half of what can happen, the other half with the other node as the first Primary; or rounds for as many seconds as `SHIMAI_INTEROP_SECONDS` says.
+/// Runs half of the events, the other half being run with the other actor. With `SHIMAI_INTEROP_SECONDS`, runs rounds
+/// for that long.
 pub(crate) fn soak(lab: &mut Lab, actor: Side) {
     let dice = Dice::new(seed(700) + u64::from(actor == Side::Ours));
     let limit = std::env::var("SHIMAI_INTEROP_SECONDS").ok().map(|text| {
         let seconds: u64 = text.parse().unwrap_or_else(|_| panic!("SHIMAI_INTEROP_SECONDS={text:?} is no number"));
-        // One half begins with either node as the Primary.
+        // Each actor gets half of the time.
         Duration::from_secs(seconds) / 2
     });
     let pair = Pair::serving(lab, &options(), actor);
@@ -295,7 +295,7 @@ pub(crate) fn soak(lab: &mut Lab, actor: Side) {
     let begin = Instant::now();
     let mut rounds = 0;
     while limit.map_or(rounds < HAPPENINGS.len().div_ceil(2), |limit| begin.elapsed() < limit) {
-        // Each happens once before the dice decide.
+        // Run each event once before choosing at random.
         let dice = soak.dice.below(HAPPENINGS.len() as u64) as usize;
         let next = 2 * rounds + usize::from(actor == Side::Ours);
         let happening = HAPPENINGS.get(next).copied().unwrap_or(HAPPENINGS[dice]);

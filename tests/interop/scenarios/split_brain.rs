@@ -1,16 +1,15 @@
-//! Both nodes wrote without each other, and an operator says whose data counts. What policies say stands in
-//! `split_brain_table`.
+//! A split brain resolved by the operator. `split_brain_table` tests the automatic policies.
 
 use crate::harness::disks::read_at;
 use crate::harness::nbd::Nbd;
 use crate::pair::{Lab, Pair, Side, bytes, options};
 
 const BLOCK: u64 = 4096;
-/// Where the other node writes; the actor writes at the beginning.
+/// The offset at which the actor's peer writes. The actor writes at 0.
 const THERE: u64 = 32 << 20;
 
-/// Nobody survives at first, and both say so; then the other node's operator gives up what it wrote. Where that is ours it waits
-/// with its bitmap until that is kept, and the kernel goes on writing.
+/// Both nodes detect the split brain and go StandAlone, then the actor's peer discards its writes. If that is shimai,
+/// it delays its bitmap until the undo snapshot is saved, while the kernel keeps writing.
 pub(crate) fn discard_my_data(lab: &mut Lab, actor: Side) {
     let other = actor.other();
     let pair = Pair::serving(lab, &options(), actor);
@@ -26,7 +25,7 @@ pub(crate) fn discard_my_data(lab: &mut Lab, actor: Side) {
     pair.wait("both alone", |ours, theirs| ours.starts_with("StandAlone") && theirs.connection == "StandAlone");
     let reason = pair.ours.status().peers[0].reason.clone().unwrap_or_default();
     assert!(reason.contains("Split-Brain"), "{reason}");
-    // The data of each stays where it is.
+    // Each node still has its own data.
     for (side, place, seed) in [(actor, 0, 100), (other, THERE, 200)] {
         let disk = if side == Side::Ours { pair.ours.disks[0].clone() } else { pair.kernel().disk(0) };
         assert!(read_at(&disk, place, BLOCK as usize) == bytes(seed, BLOCK as usize), "{side} at {place}");
@@ -44,7 +43,7 @@ pub(crate) fn discard_my_data(lab: &mut Lab, actor: Side) {
     }
 }
 
-/// What our node had can be had back, whatever the kernel writes meanwhile.
+/// Asserts that shimai's undo snapshot has its old data, regardless of later writes by the kernel.
 fn assert_kept(pair: &Pair) {
     for block in 0..64 {
         pair.write(Side::Kernels, THERE + block * BLOCK, &bytes(300 + block, BLOCK as usize));

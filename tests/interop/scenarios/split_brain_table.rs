@@ -1,7 +1,8 @@
-//! Every row of `tests/golden/data/after-split-brain.txt`, played by two real nodes: two kernels, two of ours, one of each.
-//! The script is the same for all of them, and so is the result; where it is not, [`Cell::expected`] says why.
+//! Runs every row of `tests/golden/data/after-split-brain.txt` on real nodes: two kernels, two shimai daemons, and one
+//! of each. The steps and results are the same for all, except as [`Cell::expected`] explains.
 //!
-//! Each cell of the table is a resource of its own, with the policies of its row; all of them part and meet again together.
+//! Each cell of the table is a separate resource with its row's policies. All of them disconnect and reconnect
+//! together.
 
 use crate::harness::wait::{LONG, until};
 use crate::many::{BLOCK, LOOKED_AT, Member, State, begin, blocks_of, both};
@@ -9,25 +10,25 @@ use crate::pair::{KERNEL_ALPHA, KERNEL_BRAVO, Lab, OUR_ALPHA, OUR_BRAVO, Side};
 use std::path::Path;
 
 const TABLE: &str = include_str!("../../golden/data/after-split-brain.txt");
-/// Blocks that the first and the second node write alone, for each column but the last: where nobody has written, who has
-/// survived cannot be seen.
+/// The blocks that each node writes while disconnected, per table column. The last column has no writes, so its
+/// survivor cannot be observed.
 const COLUMNS: [(u64, u64); 4] = [(0, 2), (1, 2), (1, 1), (2, 1)];
-/// Where the second node writes; the first one writes at the beginning.
+/// The offset at which the second node writes. The first writes at 0.
 const THERE: u64 = 2 << 20;
 
-/// How often the connections are broken while somebody decides.
+/// The most times that connections are reset during the handshake.
 const ATTEMPTS: usize = 8;
 
-/// A row and a column, with the table's "ours" as the first of the two nodes.
+/// One cell of the table. The table's "ours" is the first node.
 struct Cell {
-    /// Words of the row: Primaries, after-sb-0pri, after-sb-1pri or -2pri, rr-conflict, who was Primary first.
+    /// The row's fields: Primaries, after-sb-0pri, after-sb-1pri or -2pri, rr-conflict, and the initial Primary.
     row: [&'static str; 5],
     writes: (u64, u64),
     survivor: &'static str,
 }
 
 impl Cell {
-    /// Whether a node (0 or 1) is named by that word.
+    /// True if the table's `word` refers to `node` (0 or 1).
     fn names(word: &str, node: usize) -> bool {
         word == "both" || word == ["ours", "theirs"][node]
     }
@@ -44,10 +45,10 @@ impl Cell {
         [self.writes.0, self.writes.1][node]
     }
 
-    /// A ping may stay unanswered for so many tenths of a second.
+    /// Returns the `net` section of this cell for `node`. `ping_timeout` is in tenths of a second.
     fn sections(&self, node: usize, ping_timeout: u32) -> String {
         let [primaries, none, several, conflict, first] = self.row;
-        // The nodes' files differ in this: the local one of one is the remote one of the other.
+        // These policies are mirrored: one node's local is the other's remote.
         let none = match (node, none) {
             (1, "discard-local") => "discard-remote",
             (1, "discard-remote") => "discard-local",
@@ -65,13 +66,14 @@ impl Cell {
         format!("    net {{ {net} }}")
     }
 
-    /// Whether it matters who has changed how much. Who was Primary last may be unknown, and then that decides.
+    /// True if the outcome may depend on the number of changed blocks. That is also the fallback when the younger
+    /// Primary is unknown.
     fn counts_changes(&self) -> bool {
         !["disconnect", "discard-local", "discard-remote"].contains(&self.row[1])
     }
 
-    /// A kernel that loses as Primary is not demoted: its state machine takes no change of role in a handshake. It calls its
-    /// handler, as for a Primary in use, and stays alone.
+    /// Returns the expected survivor. A kernel that loses as Primary is not demoted, because it cannot change role
+    /// during a handshake. It calls its handler, as for a Primary in use, and stays StandAlone.
     fn expected(&self, members: &[Member; 2]) -> &'static str {
         match self.survivor {
             "theirs!" if members[0].is_kernel() => "nobody",
@@ -80,12 +82,12 @@ impl Cell {
         }
     }
 
-    /// The Primary that is to lose and does not, if it is a kernel, and the handler that it calls then.
+    /// Returns the losing Primary that is not demoted if it is a kernel, and the handler that it calls instead.
     fn handler(&self) -> Option<(usize, &'static str)> {
         match (self.survivor, self.row[3]) {
             ("theirs!", _) => Some((0, "pri-lost-after-sb")),
             ("ours!", _) => Some((1, "pri-lost-after-sb")),
-            // In these rows who has changed less is to lose.
+            // In these rows the node with fewer changes loses.
             ("nobody", "call-pri-lost") => Some((usize::from(self.writes.0 > self.writes.1), "pri-lost")),
             _ => None,
         }
@@ -98,7 +100,8 @@ impl std::fmt::Display for Cell {
     }
 }
 
-/// Of each row the first column for each result. Where two words stand, it depends on who has dialled whom.
+/// Returns, for each row, the first column of each distinct result. Cells with two results depend on which node
+/// connected, and are skipped.
 fn cells() -> Vec<Cell> {
     let mut cells: Vec<Cell> = Vec::new();
     for line in TABLE.lines().filter(|line| !line.starts_with('#')) {
@@ -117,7 +120,7 @@ fn cells() -> Vec<Cell> {
     cells
 }
 
-/// Two machines, or two daemons.
+/// Runs the table on two kernels or two shimai daemons, depending on `actor`.
 pub(crate) fn of_one_kind(lab: &mut Lab, actor: Side) {
     let folder = tempfile::tempdir_in(lab.folder()).expect("there is room");
     let members = match actor {
@@ -130,7 +133,7 @@ pub(crate) fn of_one_kind(lab: &mut Lab, actor: Side) {
     play(members, folder.path());
 }
 
-/// One of each; the actor is the table's "ours".
+/// Runs the table on a mixed pair. The actor is the table's "ours".
 pub(crate) fn of_both_kinds(lab: &mut Lab, actor: Side) {
     let folder = tempfile::tempdir_in(lab.folder()).expect("there is room");
     play(one_of_each(lab, actor, folder.path()), folder.path());
@@ -145,16 +148,16 @@ fn one_of_each<'a>(lab: &'a Lab, actor: Side, folder: &Path) -> [Member<'a>; 2] 
     }
 }
 
-/// The connections break again and again while the two decide. Whoever has the word in the end, it is the one that the policies
-/// name, or nobody: a kernel that has named the resync, or does not know the name that we have given it, decides no more.
+/// Resets the connections repeatedly during the handshake. The survivor must be the one that the policies name, or
+/// none: a kernel that has set a resync UUID, or does not know shimai's, no longer resolves the split brain.
 ///
-/// Where the policy counts changes and the kernel loses, it may have counted ours as its own at its first attempt; so the other
-/// node may win there.
+/// If the policy counts changes and the kernel should lose, it may have counted shimai's changes as its own in its
+/// first attempt. Then the other node may win.
 pub(crate) fn cut_off(lab: &mut Lab, actor: Side) {
     let folder = tempfile::tempdir_in(lab.folder()).expect("there is room");
     let mut members = one_of_each(lab, actor, folder.path());
     let cells = cells();
-    // Who has not heard that the connection is broken is to find out soon.
+    // Use a short ping timeout, so that a node that missed the reset notices soon.
     prepare(&mut members, &cells, folder.path(), 20);
     members[0].act("connect", &all_of(&cells));
     let ours = usize::from(members[0].is_kernel());
@@ -183,7 +186,7 @@ pub(crate) fn cut_off(lab: &mut Lab, actor: Side) {
 
 fn play(mut members: [Member; 2], folder: &Path) {
     let cells = cells();
-    // A busy machine takes its time with so many at once; that is to cut off nothing.
+    // Use a long ping timeout, so that a busy machine with this many resources drops no connection.
     prepare(&mut members, &cells, folder, 50);
     members[0].act("connect", &all_of(&cells));
     wait_until_decided(&mut members, &cells);
@@ -194,7 +197,7 @@ fn all_of(cells: &[Cell]) -> Vec<usize> {
     (0..cells.len()).collect()
 }
 
-/// Both have written without each other, and the first does not look for the second.
+/// Creates a split brain in every resource, with the first node StandAlone.
 fn prepare(members: &mut [Member; 2], cells: &[Cell], folder: &Path, ping_timeout: u32) {
     let all = all_of(cells);
     let chosen = |holds: &dyn Fn(&Cell) -> bool| -> Vec<usize> {
@@ -202,14 +205,14 @@ fn prepare(members: &mut [Member; 2], cells: &[Cell], folder: &Path, ping_timeou
     };
     begin(members, folder, |node| cells.iter().map(|cell| cell.sections(node, ping_timeout)).collect());
     wait(members, cells, "in sync", |states| states.iter().all(State::is_in_sync));
-    // One after the other: of two kernels that ask each other at once, one is refused.
+    // Promote one node at a time: if two kernels request it at once, one is refused.
     for (node, member) in members.iter().enumerate() {
         member.act("primary", &chosen(&|cell| cell.is_primary_at_first(node)));
     }
 
     members[0].act("disconnect --force", &all);
     wait(members, cells, "parted", |states| states.iter().all(|state| state.connection != "Connected"));
-    // Who is promoted only now is the younger Primary.
+    // A node that is promoted only now is the younger Primary.
     for is_first in [true, false] {
         both(members, |node, member| {
             let numbers = chosen(&|cell| cell.is_primary_at_first(node) == is_first);
@@ -230,7 +233,7 @@ fn wait_until_decided(members: &mut [Member; 2], cells: &[Cell]) {
     });
 }
 
-/// Waits until the two states of each resource are so.
+/// Waits until `holds` is true for both nodes' states of every resource.
 fn wait(members: &mut [Member; 2], cells: &[Cell], what: &str, holds: impl Fn(&[State; 2]) -> bool) {
     until(what, LONG, || {
         let [first, second] = both(members, |_, member| member.states());
@@ -246,14 +249,14 @@ fn wait(members: &mut [Member; 2], cells: &[Cell], what: &str, holds: impl Fn(&[
     });
 }
 
-/// Compares what is on the disks with what the table says. `is_right` is asked whether a node may survive in a cell.
+/// Compares the disks with the table. `is_right` decides whether the observed survivor of a cell is acceptable.
 fn judge(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cell, &str) -> bool) {
     let places = [0, THERE].map(|offset| [members[0].stored(offset), members[1].stored(offset)]);
     let names = members.each_ref().map(|member| member.name);
     let calls = members.each_ref().map(Member::handlers_called);
     let mut wrong = Vec::new();
     for (number, cell) in cells.iter().enumerate() {
-        // Whose data is on that node's disk: at each writer's place, its blocks or nothing.
+        // True if the disk of `node` has the blocks of `survivor`, and none of the other node's.
         let holds = |node: usize, survivor: usize| {
             [0, 1].into_iter().all(|writer| {
                 let mut expected = vec![0; (LOOKED_AT * BLOCK) as usize];

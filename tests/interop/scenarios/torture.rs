@@ -1,9 +1,10 @@
-//! The faults of the clusters' torture, with a kernel as one of the two nodes; both disks lose what was not flushed.
+//! The cluster torture's faults on a mixed pair of shimai and kernel DRBD. Both disks lose unflushed data.
 //!
-//! The same client judges whoever is Primary: the kernel's device is served to it by `qemu-nbd`, past the page cache. There is no
-//! manager, so the test promotes the survivor, starts what has died and attaches what has failed. It does nothing else.
+//! The same verifying client uses whichever node is Primary; `qemu-nbd` exports the kernel's device without the page
+//! cache. There is no manager, so the test promotes the survivor, restarts dead nodes and reattaches failed disks, and
+//! nothing else.
 //!
-//! The first three faults come once; then any, for as many seconds as `SHIMAI_TORTURE_SECONDS` says.
+//! The first three faults run once, then random ones for `SHIMAI_TORTURE_SECONDS`.
 
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
@@ -30,14 +31,14 @@ use std::time::Duration;
 
 const NBD_PORT: &str = "10809";
 const REST: Duration = Duration::from_millis(3);
-/// So many writes show that the volume is served.
+/// The number of acknowledged writes that shows that the volume is served.
 const PROOF: u64 = 30;
 
-/// The client at work over one connection. It reads everything first, and ends with the first error.
+/// The client thread on one connection. It verifies all data first, and stops at the first error.
 struct Session {
     thread: JoinHandle<(Client, Result<(), String>)>,
     stream: UnixStream,
-    /// What carries the stream into the machine.
+    /// The process that relays the stream to the VM.
     relay: Option<Child>,
     shall_stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -63,7 +64,7 @@ impl Session {
         Self { thread, stream, relay, shall_stop, acknowledged }
     }
 
-    /// Until more writes were answered, or it has ended.
+    /// Waits until `PROOF` more writes are acknowledged, or the client has stopped.
     fn wait_for_proof(&self) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + PROOF;
         until("writes are answered", LONG, || match self.acknowledged.load(Ordering::Relaxed) {
@@ -72,32 +73,32 @@ impl Session {
         });
     }
 
-    /// When what is under way has been answered; nothing is flushed for it.
+    /// Stops the client once its requests have completed, without flushing.
     fn stop(self) -> (Client, Result<(), String>) {
         self.shall_stop.store(true, Ordering::Relaxed);
         let ended = self.thread.join().expect("the client has found no promise broken");
         if let Some(mut relay) = self.relay {
-            // It has ended already if its server has.
+            // The relay has already exited if its server has.
             let _ = relay.kill();
             relay.wait().expect("it is our child");
         }
         ended
     }
 
-    /// Its server is dead from now on, whatever that might still say.
+    /// Closes the connection and stops the client, ignoring any further replies.
     fn hang_up(self) -> Client {
-        // The other end may have been faster.
+        // The other end may have closed it first.
         let _ = self.stream.shutdown(Shutdown::Both);
         self.stop().0
     }
 }
 
 struct Rack<'a> {
-    /// Ours; the kernel's belongs to its machine.
+    /// shimai's disk. The kernel's belongs to the lab.
     disk: Disk,
     pair: Pair<'a>,
     primary: Side,
-    /// Who has the client, if not this.
+    /// The running session, which owns the client until it stops.
     session: Option<Session>,
     client: Client,
     dice: Dice,
@@ -167,7 +168,8 @@ impl<'a> Rack<'a> {
     }
 
     fn suffer(&mut self, fault: Fault) {
-        // Linux has no such daemon; and its DRBD goes on with a disk that has failed a flush, without what that has lost.
+        // The kernel has no daemon to limit or shift. Kernel DRBD also keeps using a disk after a failed flush, despite
+        // the lost data.
         let is_ours_alone = matches!(fault, Fault::MemoryLimit | Fault::ClockShift | Fault::Disk(Health::FailsFlush));
         let side = if is_ours_alone { Side::Ours } else { self.draw_side() };
         let length = faults::draw_length(&mut self.dice);
@@ -183,7 +185,7 @@ impl<'a> Rack<'a> {
         self.recover();
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
         if let Err(error) = self.end_work() {
-            // A kernel's flush that finds its own disk dead fails, though the peer's is good.
+            // The kernel fails a flush if its own disk is dead, although the peer's is good.
             assert!(is_hit && side == Side::Kernels && matches!(fault, Fault::Disk(_)), "the client was told: {error}");
             self.begin_work();
             self.end_work().expect("all is well again");
@@ -220,10 +222,10 @@ impl<'a> Rack<'a> {
         }
     }
 
-    /// In the midst of their work. If the Primary is among them and the other one is not, that takes over.
+    /// Crashes `sides` mid-operation. If only the Primary crashes, its peer takes over.
     fn die(&mut self, sides: &[Side], loses_power: bool) {
         sides.iter().for_each(|side| self.pair.signal(*side, Signal::SIGSTOP));
-        // Nobody hears a machine's sockets close.
+        // The peer must not see a dead machine's sockets close.
         if loses_power || sides.contains(&Side::Kernels) {
             sides.iter().for_each(|side| self.pair.lose_packets_of(*side));
         }
@@ -247,7 +249,8 @@ impl<'a> Rack<'a> {
         }
     }
 
-    /// Booting takes half a minute. To its disk and its peer it is the same if the resource goes while it reaches neither.
+    /// Simulates a kernel crash without a 30 s reboot, by taking the resource down while it can reach neither its disk
+    /// nor its peer.
     fn make_the_kernel_forget(&self) {
         self.disk(Side::Kernels).set(Health::Dead);
         self.pair.signal(Side::Kernels, Signal::SIGCONT);
@@ -266,7 +269,7 @@ impl<'a> Rack<'a> {
         }
         until("both copies are current", LONG, || {
             let (ours, theirs) = (self.pair.our_state(), self.pair.kernel_state());
-            // What is refused now is tried again.
+            // A refused command is retried in the next poll.
             if theirs.connection == "Unconfigured" {
                 self.pair.kernel().try_sh("drbdadm up data");
             } else if theirs.disks.starts_with("Diskless") {
@@ -288,14 +291,14 @@ impl<'a> Rack<'a> {
 
 impl Drop for Rack<'_> {
     fn drop(&mut self) {
-        // After a panic the machine goes with all that runs on it, and may not answer.
+        // After a panic the VM is discarded anyway, and may not respond.
         if !std::thread::panicking() {
             self.pair.kernel().try_sh("killall -q -9 qemu-nbd; while pidof qemu-nbd; do sleep 1; done");
         }
     }
 }
 
-/// One half of the time begins with either node as the Primary.
+/// Runs the torture with `actor` as the first Primary, for half of the configured time.
 pub(crate) fn torture(lab: &mut Lab, actor: Side) {
     let seed = seed(900) + u64::from(actor == Side::Ours);
     let length = Duration::from_secs(variable("SHIMAI_TORTURE_SECONDS", 0)) / 2;

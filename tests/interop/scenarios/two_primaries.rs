@@ -1,7 +1,7 @@
-//! Both nodes are Primary and write the same sectors at the same time.
+//! Both nodes are Primary and write the same sectors concurrently.
 //!
-//! The other one dials again before. Whoever dials, a kernel ends up with the conflict flag, since it waits for our second
-//! stream: so here the kernel decides, and our node waits and does things anew.
+//! The actor's peer reconnects first. Whichever node connects, the kernel gets the conflict resolution flag, because it
+//! waits for shimai's second stream. So the kernel resolves conflicts here, and shimai waits and retries.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,13 @@ use crate::harness::load::Dice;
 use crate::harness::nbd::Nbd;
 use crate::pair::{DEVICE, Lab, Pair, Side, bytes, options};
 
-/// What both write at random.
+/// The size of the range that both nodes write at random.
 const SHARED_BYTES: u64 = 512 << 10;
-/// Requests of ours in flight.
+/// The number of shimai's requests in flight.
 const DEPTH: usize = 8;
 const LOAD_TIME: Duration = Duration::from_secs(6);
 
-/// A pair of Primaries.
+/// Returns a pair with both nodes Primary.
 fn pair<'a>(lab: &'a mut Lab, actor: Side) -> Pair<'a> {
     let pair = Pair::serving(lab, &Options { net: vec!["allow-two-primaries yes"], ..options() }, actor);
     pair.act(actor.other(), "disconnect data");
@@ -28,7 +28,7 @@ fn pair<'a>(lab: &'a mut Lab, actor: Side) -> Pair<'a> {
     pair
 }
 
-/// Writes of these sizes at places of these grains until the time is over; how many were answered.
+/// Writes random `sizes` at multiples of `grain` until the deadline. Returns the number of completed writes.
 fn scribble(export: &mut Nbd, seed: u64, sizes: &[u64], grain: u64, until: Instant) -> u64 {
     let mut dice = Dice::new(seed);
     let mut answered = 0;
@@ -46,7 +46,8 @@ fn scribble(export: &mut Nbd, seed: u64, sizes: &[u64], grain: u64, until: Insta
     answered
 }
 
-/// Both write over each other, as the jobs say; then both disks are the same.
+/// Runs overlapping writes on both nodes, with the fio options `job` on the kernel, and asserts that the disks are
+/// identical.
 fn collide(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], grain: u64) {
     let pair = pair(lab, actor);
     let seconds = LOAD_TIME.as_secs();
@@ -74,12 +75,12 @@ fn summary(printed: &str) -> String {
     printed.lines().filter(|line| line.contains("IOPS")).collect::<Vec<_>>().join("; ")
 }
 
-/// Blocks of one size at whole places: one covers the other or they do not meet.
+/// Aligned writes of one size, which overlap either completely or not at all.
 pub(crate) fn same_blocks(lab: &mut Lab, actor: Side) {
     collide(lab, actor, "--bs=4k --iodepth=4", &[4096], 4096);
 }
 
-/// Any sizes at any places: parts of each other, too.
+/// Writes of any size and offset, which also overlap partially.
 pub(crate) fn any_blocks(lab: &mut Lab, actor: Side) {
     collide(lab, actor, "--bsrange=512-32k --blockalign=512 --iodepth=4", &[512, 4096, 9 * 512, 32768], 512);
 }

@@ -1,4 +1,4 @@
-//! Online verify: the actor asks for it, and both nodes come to the same findings.
+//! Online verify scenarios. The actor starts it, and both nodes must find the same differences.
 
 use crate::harness::configuration::Options;
 use crate::harness::disks::write_at;
@@ -6,21 +6,22 @@ use crate::pair::{Lab, Pair, Side, bytes, options};
 
 const MIB: u64 = 1 << 20;
 
-/// Blocks that differ, as first sector and sectors of each run: the first block, a run, and one far behind.
+/// The corrupted ranges as (first sector, sectors): the first block, a run of blocks, and a distant one.
 const PLANTED: [(u64, u64); 3] = [(0, 8), (4096, 24), (100_000, 8)];
 
 fn with_a_digest() -> Options {
     Options { net: vec!["verify-alg crc32c"], ..options() }
 }
 
-/// Bytes change on one disk, behind the machine's back. Nothing is in flight, and nobody has them in a cache that counts.
+/// Corrupts the `PLANTED` ranges directly in one node's backing file. No I/O is in flight, and no cache hides the
+/// change.
 fn plant(pair: &Pair, side: Side) {
     let file = match side {
         Side::Ours => pair.ours.disks[0].clone(),
         Side::Kernels => pair.kernel().disk(0),
     };
     for (number, (start, sectors)) in PLANTED.into_iter().enumerate() {
-        // One sector of each block is enough.
+        // One sector per block is enough.
         for block in 0..sectors / 8 {
             write_at(&file, (start + block * 8) * 512, &bytes(90 + number as u64, 512));
         }
@@ -39,7 +40,7 @@ fn wait_verified(pair: &Pair, kib: u64) {
     assert_eq!(marked_kib(pair), [kib, kib], "both have marked the same");
 }
 
-/// What a log names, in its order.
+/// Returns the out-of-sync ranges that a log reports, in order.
 fn runs_in(log: &str) -> Vec<(u64, u64)> {
     let number = |text: &str, key: &str| {
         let rest = &text[text.find(key)? + key.len()..];
@@ -49,7 +50,7 @@ fn runs_in(log: &str) -> Vec<(u64, u64)> {
     lines.filter_map(|line| Some((number(line, "start=")?, number(line, "size=")?))).collect()
 }
 
-/// The Secondary's disk has gone bad: a verify finds where, and a Primary that meets it again repairs it.
+/// Corrupts the Secondary's disk. Verify must find the blocks, and a reconnect to the Primary must repair them.
 pub(crate) fn planted_differences(lab: &mut Lab, actor: Side) {
     for primary in [actor, actor.other()] {
         let pair = Pair::serving(lab, &with_a_digest(), primary);
@@ -59,8 +60,8 @@ pub(crate) fn planted_differences(lab: &mut Lab, actor: Side) {
         pair.act(actor, "verify data");
         wait_verified(&pair, PLANTED.iter().map(|(_, sectors)| sectors / 2).sum());
         let log = pair.kernel().sh("dmesg");
-        // It compares in any order, and forgets a run if the next block that it compares begins another one. So only the last
-        // is sure to be named; which blocks it has marked shows in our log, and in the disks after the repair.
+        // The kernel compares out of order, and drops a run from its log when the next block starts another. Only the
+        // last run is sure to be logged. shimai's log and the repaired disks show what was marked.
         let named = runs_in(&log);
         let is_planted = |(start, sectors): &(u64, u64)| {
             PLANTED.iter().any(|(first, all)| start >= first && start + sectors <= first + all)
@@ -80,7 +81,7 @@ pub(crate) fn planted_differences(lab: &mut Lab, actor: Side) {
     }
 }
 
-/// A part of the volume only, under a load that is no difference.
+/// Verifies part of the volume under load. Concurrent writes must not count as differences.
 pub(crate) fn a_part_under_load(lab: &mut Lab, actor: Side) {
     for primary in [actor, actor.other()] {
         let pair = Pair::serving(lab, &with_a_digest(), primary);
@@ -94,13 +95,13 @@ pub(crate) fn a_part_under_load(lab: &mut Lab, actor: Side) {
             pair.write(primary, 8 * MIB + number * 4096, &bytes(number, 64 << 10));
         }
         wait_verified(&pair, 8);
-        // Goes on where it stopped.
+        // A second verify resumes where the first stopped.
         pair.act(actor, "verify data");
         wait_verified(&pair, 12);
     }
 }
 
-/// Without an algorithm there is none, whoever asks.
+/// Both implementations refuse verify without a `verify-alg`.
 pub(crate) fn without_an_algorithm(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     let (exit, text) = match actor {

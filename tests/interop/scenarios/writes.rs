@@ -7,7 +7,7 @@ use crate::pair::{DEVICE, Lab, Pair, Side, bytes, options};
 
 const MIB: u64 = 1 << 20;
 
-/// Requests of many sizes, at places that are whole blocks and at others.
+/// Writes many sizes at aligned and unaligned offsets, and compares the disks.
 fn mirrored(lab: &mut Lab, actor: Side, options: &Options) {
     let pair = Pair::serving(lab, options, actor);
     let sizes = [512, 1024, 4096, 8192, 65536, 131_072, 1 << 20];
@@ -35,7 +35,8 @@ pub(crate) fn integrity(lab: &mut Lab, actor: Side) {
     mirrored(lab, actor, &Options { net: vec!["data-integrity-alg sha1"], ..options() });
 }
 
-/// What both compare when they meet changes on one node, then on the other, and back, while one of them writes.
+/// Changes options that must match on one node, then on the other, and back, while the actor writes. The connection
+/// must stay up.
 pub(crate) fn changed_options(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     let writes = |number: u64| pair.write(actor, number * MIB + 512, &bytes(number, 256 << 10));
@@ -55,7 +56,7 @@ pub(crate) fn changed_options(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// Many small writes at random, verified where they were written.
+/// Runs many small random writes with fio, verified on the writing node.
 pub(crate) fn random_load(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     let job = "--name=load --rw=randwrite --bsrange=512-32k --blockalign=512 --iodepth=16 --size=16m --fsync=32 \
@@ -71,7 +72,7 @@ pub(crate) fn random_load(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// Ranges in whole blocks and at odd sectors, over data, both on the disk and as read.
+/// Discards or zeroes aligned and unaligned ranges of data, and checks the disks and later reads.
 fn emptied(
     lab: &mut Lab,
     actor: Side,
@@ -118,7 +119,7 @@ pub(crate) fn zeroes_with_integrity(lab: &mut Lab, actor: Side) {
     emptied(lab, actor, &options, "-z", |export, offset, length| export.zeroes(offset, length).expect("it is offered"));
 }
 
-/// The Primary has no disk: it reads and writes at the other node, and gets what it missed when its disk is back.
+/// A diskless Primary reads and writes through its peer, and is resynced when its disk is reattached.
 pub(crate) fn without_a_disk(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
@@ -130,7 +131,7 @@ pub(crate) fn without_a_disk(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// Both copies are good, and the peer's is read.
+/// With `read-balancing prefer-remote`, reads come from the peer although the local disk is good.
 pub(crate) fn reads_at_the_peer(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &Options { disk: vec!["read-balancing prefer-remote"], ..options() }, actor);
     pair.write(actor, 3 * MIB + 512, &bytes(4, MIB as usize));
@@ -141,7 +142,7 @@ pub(crate) fn reads_at_the_peer(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// The Secondary has no disk for a while.
+/// The Secondary is detached for a while, and is resynced afterwards.
 pub(crate) fn without_the_peers_disk(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.act(actor.other(), "detach data");
@@ -150,13 +151,13 @@ pub(crate) fn without_the_peers_disk(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// How often the kernel's disk was told to make durable what it has.
+/// Returns the number of flushes that the kernel's disk has received.
 fn flushes(pair: &Pair) -> u64 {
     let text = pair.kernel().sh("cat /sys/block/vda/stat");
     text.split_whitespace().nth(15).and_then(|number| number.parse().ok()).expect("flushes are counted since Linux 5.5")
 }
 
-/// A write that has to be durable, and a flush after one that has not: the kernel's disk hears of both, whoever is Primary.
+/// A FUA write, and a plain write with a flush, must each flush the kernel's disk, whichever node is Primary.
 pub(crate) fn made_durable(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.wait_in_sync();
@@ -174,7 +175,7 @@ pub(crate) fn made_durable(lab: &mut Lab, actor: Side) {
             }
             _ => pair.write(actor, 10 * MIB, &bytes(61, 64 << 10)),
         }
-        // A Secondary hears of a flush with the end of the epoch, after our own disk.
+        // The Secondary flushes at the end of the write epoch, later than the Primary's disk.
         until(&format!("it is made durable (by the write itself: {must_be_durable})"), SHORT, || {
             match flushes(&pair) {
                 now if now > before => Ok(()),

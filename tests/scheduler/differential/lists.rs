@@ -275,7 +275,7 @@ impl List {
         let Resource { id: then, is_cloned_group, .. } = self.resources[later].clone();
         let kind = self.random.below(4);
         if kind < 2 && !is_cloned_group {
-            // Known difference "keeping away node by node".
+            // Avoid the known difference "keeping away node by node".
             let scores: &[&str] =
                 if then.ends_with("-clone") { &["", "INFINITY"] } else { &["", "INFINITY", "-INFINITY", "100"] };
             let score = self.pick(scores);

@@ -45,7 +45,7 @@ impl Drop for Cluster {
 impl Cluster {
     fn start() -> Result<Self> {
         let mut cluster = Self { daemons: Vec::new(), folder: Store::Cached.folder()? };
-        // All ports are held until all are known, so they differ.
+        // Hold all ports until all are allocated, so that they differ.
         let ports: Vec<TcpListener> = (0..5).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
         let addresses = ports.into_iter().map(|port| port.local_addr()).collect::<Result<Vec<_>, _>>()?;
         let mut text = "resource data { protocol C;\n".to_owned();

@@ -1,4 +1,5 @@
-//! How costs grow: with clients, volumes, sizes and differences, and with `al-extents`. One turn for each point.
+//! Measures how costs scale with clients, volumes, sizes, out-of-sync data and `al-extents`. Each point is measured
+//! once.
 
 use std::process::Command;
 
@@ -21,7 +22,7 @@ pub(crate) fn scale() -> Result<()> {
     clients().and_then(|()| volumes()).and_then(|()| sizes())
 }
 
-/// Each with one write at a time.
+/// Measures a growing number of clients, each with one write in flight.
 fn clients() -> Result<()> {
     heading(&["clients", "writes/s", "CPU µs", "MiB resident"]);
     let server = Server::ours(Setup::alone(Store::Memory))?;
@@ -32,7 +33,7 @@ fn clients() -> Result<()> {
     Ok(())
 }
 
-/// Replicated, and one of them is written to.
+/// Measures a growing number of replicated volumes, of which one is written.
 fn volumes() -> Result<()> {
     heading(&["resources", "volumes of each", "writes/s", "CPU µs", "MiB resident", "down and up, s"]);
     for (resources, volumes) in [(1, 1), (10, 1), (100, 1), (1, 10), (1, 100)] {
@@ -44,7 +45,7 @@ fn volumes() -> Result<()> {
     Ok(())
 }
 
-/// Differences are pieces of 64 KiB, spread evenly.
+/// Measures start and resync times of large volumes. The differences are evenly spread 64 KiB pieces.
 fn sizes() -> Result<()> {
     heading(&["GiB", "MiB differ", "start, s (goal: 5)", "resync, s", "MiB resident", "goal: bitmap + 64"]);
     for (gib, differences) in [(10, &[10, 100, 400][..]), (1 << 10, &[10]), (15 << 10, &[10, 100])] {
@@ -66,7 +67,7 @@ fn sizes() -> Result<()> {
     Ok(())
 }
 
-/// Random writes all over 16 GiB, when the log is full.
+/// Measures random writes over 16 GiB with a full activity log, for several `al-extents`.
 pub(crate) fn activity_log() -> Result<()> {
     let each = ["transactions a write, depth 1", "writes/s", "transactions a write, depth 32", "writes/s"];
     heading(&[&["al-extents", "MiB to resync after a crash, at most"][..], &each].concat());

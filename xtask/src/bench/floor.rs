@@ -1,4 +1,4 @@
-//! What a replicated write takes at least: a round trip on a unix socket, one on TCP, and a write to memory.
+//! The lower bound on a replicated write's latency: a unix socket round trip, a TCP round trip, and a write to tmpfs.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,7 +15,7 @@ const SAMPLES: usize = 10_000;
 const REQUEST_BYTES: usize = 28 + 4096;
 const REPLY_BYTES: usize = 16;
 
-/// The sum of the medians, in microseconds.
+/// Returns the sum of the three median times, in microseconds.
 pub(super) fn measure() -> Result<f64> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let tcp = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?.0);
@@ -25,7 +25,7 @@ pub(super) fn measure() -> Result<f64> {
 }
 
 fn round_trip<S: Read + Write + Send + 'static>((mut near, mut far): (S, S)) -> Result<f64> {
-    // It ends with the near end.
+    // The thread exits when `near` is closed.
     std::thread::spawn(move || {
         let mut request = [0; REQUEST_BYTES];
         while far.read_exact(&mut request).and_then(|()| far.write_all(&[0; REPLY_BYTES])).is_ok() {}

@@ -1,4 +1,4 @@
-//! The lines that have a goal, and those that say what an option costs.
+//! Comparison benchmarks: those with a target ratio, and those that show the cost of an option.
 
 use std::process::Command;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use super::servers::{IMAGE_BYTES, Server, Setup, Store, make_image};
 use super::{COLUMNS, Measure, floor, heading, rounds, row};
 use crate::steps::output;
 
-/// A resync that nothing holds back.
+/// Options for an unthrottled resync.
 pub(super) const UNBRAKED: &str = "disk { c-max-rate 4G; c-fill-target 16M; c-min-rate 0; } net { max-buffers 8192; }";
 
 fn compare(
@@ -28,13 +28,13 @@ fn compare(
     Ok(())
 }
 
-/// With all extents hot: what the activity log costs has a table of its own.
+/// Starts a server and activates all its extents. The activity log's cost is measured separately.
 fn warm(setup: Setup<'_>) -> Result<Server> {
     let server = Server::ours(setup)?;
     Load::WRITE.on(&server).map(|_| server)
 }
 
-/// A Primary without a peer beside other servers.
+/// Compares a Primary without a peer with other NBD servers.
 pub(crate) fn peers() -> Result<()> {
     heading(COLUMNS);
     let deep = [Load::WRITE, Load::READ].map(|load| [load, Load { connections: 4, ..load }]).concat();
@@ -84,7 +84,7 @@ pub(crate) fn threads() -> Result<()> {
     deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
 }
 
-/// Protocol C on loopback; CPU is that of both daemons.
+/// Measures protocol C over loopback. CPU time is the sum of both daemons.
 pub(crate) fn replication() -> Result<()> {
     heading(COLUMNS);
     let shallow = Load { depth: 1, ..Load::WRITE };
@@ -115,7 +115,7 @@ pub(crate) fn replication() -> Result<()> {
     Ok(())
 }
 
-/// All blocks of a volume, until they are durable.
+/// Measures a full resync, until all blocks are durable.
 pub(crate) fn resync() -> Result<()> {
     heading(COLUMNS);
     let speed: Measure<f64> = ("MiB/s", |seconds| (IMAGE_BYTES >> 20) as f64 / seconds);
@@ -126,14 +126,14 @@ pub(crate) fn resync() -> Result<()> {
         let [from, to] = ["from", "to"].map(|name| pair.path(name));
         [&from, &to].iter().try_for_each(|image| make_image(image, IMAGE_BYTES))?;
         let copy = || {
-            // As the source of a resync, it reads from the disk.
+            // Drop the cache, so that the copy reads from disk like a resync source.
             output(Command::new("dd").arg(format!("if={}", from.display())).args(["iflag=nocache", "count=0"]))?;
             seconds(|| output(Command::new("nbdcopy").arg("--flush").args([&from, &to])))
         };
         let [own, copied] = rounds(|side| if side == 0 { resync(&pair) } else { copy() })?;
         println!("{}", row(&format!("full resync, {}", store.name()), speed, &own, ("nbdcopy", &copied), AtLeast(0.9)));
     }
-    // Programs are neither the best nor the worst that there is to compress.
+    // Use a program binary as moderately compressible data.
     let content: Vec<u8> = std::fs::read("target/release/shimaid")?.into_iter().cycle().take(500 << 20).collect();
     let packed = UNBRAKED.replace("net {", "net { resync-compression lz4;");
     let pairs = [packed.as_str(), UNBRAKED].map(|options| {

@@ -1,4 +1,4 @@
-//! One turn of one server: `shimai bench` on its socket, and what that has cost.
+//! Runs `shimai bench` once against a server, and measures its speed and CPU cost.
 
 use std::fmt;
 use std::process::Command;
@@ -16,7 +16,7 @@ pub(super) const LATENCY: Measure<Turn> = ("p50 µs", |turn| turn.p50_us);
 
 #[derive(Clone, Copy)]
 pub(super) struct Load {
-    /// As `--load` takes it.
+    /// The workload, as the value of `--load`.
     pub(super) kind: &'static str,
     pub(super) kib: u64,
     pub(super) depth: u32,
@@ -30,7 +30,7 @@ pub(super) struct Turn {
     pub(super) requests: f64,
     pub(super) per_second: f64,
     pub(super) p50_us: f64,
-    /// Of the server, for one request.
+    /// The server's CPU time per request, in microseconds.
     pub(super) cpu_us: f64,
 }
 
@@ -45,7 +45,7 @@ impl Load {
         self.run(server, &mut program("shimai"))
     }
 
-    /// System calls of its first process for one request.
+    /// Returns the system calls per request of the server's first process.
     pub(super) fn system_calls(self, server: &Server) -> Result<f64> {
         let (mut perf, counted) = (Command::new("perf"), server.path("counted"));
         perf.args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &server.processes[0].id().to_string(), "-o"]);

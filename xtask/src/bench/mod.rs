@@ -1,7 +1,8 @@
-//! What requests, resyncs and starts cost, each beside a peer or a limit in the same run (`docs/guide/performance.md`).
+//! Benchmarks of requests, resyncs and startup, each compared with another server or a baseline in the same run
+//! (`docs/guide/performance.md`).
 //!
-//! The sides of a line take turns, in both orders. A ratio is the median of the rounds' ratios. A goal that is missed is said so, and
-//! fails nothing: machines are shared.
+//! The compared sides run in alternating order, and a ratio is the median of the per-round ratios. A missed goal is
+//! marked but does not fail the run, because machines are shared.
 
 pub(crate) mod configuration;
 pub(crate) mod curves;
@@ -13,10 +14,10 @@ pub(crate) mod watching;
 
 use anyhow::{Context, Result};
 
-/// How often each side has its turn (SHIMAI_BENCH_ROUNDS).
+/// The default number of rounds (SHIMAI_BENCH_ROUNDS).
 const ROUNDS: usize = 5;
 
-/// What a ratio is to be.
+/// The target for a ratio. `Stated` means that there is none.
 #[derive(Clone, Copy)]
 enum Goal {
     AtMost(f64),
@@ -24,12 +25,12 @@ enum Goal {
     Stated,
 }
 
-/// What each side has measured, by round.
+/// Runs `turn` for each side in every round, and returns each side's results by round.
 fn rounds<T, const SIDES: usize>(turn: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
     many_rounds(1, turn)
 }
 
-/// So many times as many, of short turns.
+/// Like `rounds`, with `times` as many rounds, for short turns.
 fn many_rounds<T, const SIDES: usize>(
     times: usize,
     mut turn: impl FnMut(usize) -> Result<T>,
@@ -55,10 +56,10 @@ fn heading(columns: &[&str]) {
     println!("\n| {} |\n|{}", columns.join(" | "), "---|".repeat(columns.len()));
 }
 
-/// A quantity of a turn, with its unit.
+/// A unit, and the function that extracts that quantity from a result.
 type Measure<T> = (&'static str, fn(&T) -> f64);
 
-/// A row of [`COLUMNS`].
+/// Formats one table row of [`COLUMNS`].
 fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, &[T]), goal: Goal) -> String {
     let ratio = median(ours.iter().zip(theirs).map(|(ours, theirs)| of(ours) / of(theirs)));
     let missed = |holds: bool| if holds { "" } else { " **missed**" };
@@ -73,7 +74,7 @@ fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, 
 
 const COLUMNS: &[&str] = &["job", "unit", "ours", "against", "theirs", "ratio", "goal"];
 
-/// With three digits that count, or so.
+/// Formats a number with about three significant digits.
 fn figure(number: f64) -> String {
     let decimals = [100.0, 10.0, 1.0].iter().filter(|bound| number < **bound).count();
     format!("{number:.decimals$}")

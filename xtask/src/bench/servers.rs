@@ -1,4 +1,4 @@
-//! The servers that are measured, each with an image of its own whose blocks are all there. They end when they are dropped.
+//! Starts the servers to measure, each with its own fully allocated image. They are killed on drop.
 
 use std::fs;
 use std::io::Write;
@@ -14,18 +14,18 @@ use tempfile::TempDir;
 use crate::steps::{output, run};
 
 pub(super) const IMAGE_BYTES: u64 = 512 << 20;
-/// How long a server may take to come up.
+/// The timeout for a server to start.
 const PATIENCE: Duration = Duration::from_secs(20);
 const HOSTS: [&str; 2] = ["alpha", "bravo"];
 
-/// Where images are, and how they are reached.
+/// The storage that holds the images, and how it is accessed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Store {
-    /// On tmpfs: what is left is the server's own cost.
+    /// On tmpfs, which isolates the server's own cost.
     Memory,
     /// On the file system of `target`, through the page cache.
     Cached,
-    /// The same with O_DIRECT.
+    /// On the file system of `target`, with O_DIRECT.
     Direct,
 }
 
@@ -43,16 +43,16 @@ impl Store {
     }
 }
 
-/// How our daemons are set up.
+/// The setup of the shimai daemons to measure.
 #[derive(Clone, Copy)]
 pub(super) struct Setup<'a> {
     pub(super) store: Store,
     pub(super) has_peer: bool,
-    /// Sections of each resource.
+    /// Extra configuration sections for each resource.
     pub(super) options: &'a str,
     pub(super) arguments: &'a [&'a str],
     pub(super) arguments_of_first: &'a [&'a str],
-    /// Of each image. Other sizes than [`IMAGE_BYTES`] are holes.
+    /// The size of each image. Images of any size other than [`IMAGE_BYTES`] are sparse.
     pub(super) bytes: u64,
     pub(super) resources: usize,
     pub(super) volumes: usize,
@@ -77,7 +77,7 @@ impl Setup<'_> {
     }
 }
 
-/// One process, or a Primary and its peer.
+/// A running server: one process, or a Primary and its peer.
 pub(super) struct Server {
     pub(super) processes: Vec<Child>,
     pub(super) uri: String,
@@ -87,7 +87,7 @@ pub(super) struct Server {
 impl Drop for Server {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended by itself.
+            // It may already have exited.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -105,20 +105,20 @@ impl Server {
         Self::foreign(store, Command::new("qemu-nbd").args(words))
     }
 
-    /// The command lacks its socket and its image.
+    /// Starts a third-party server, appending the socket and the image to `command`.
     fn foreign(store: Store, command: &mut Command) -> Result<Self> {
         let mut server = Self::at(store, "nbd")?;
         let (socket, image) = (server.path("nbd"), server.path("image"));
         make_image(&image, IMAGE_BYTES)?;
         if store == Store::Direct {
-            // O_DIRECT is slow over pages that are cached. Our daemon drops them by itself.
+            // O_DIRECT is slow on cached pages, so drop them. shimaid does that itself.
             output(Command::new("dd").arg(format!("if={}", image.display())).args(["iflag=nocache", "count=0"]))?;
         }
         server.start(command.arg(&socket).arg(image), &socket)?;
         Ok(server)
     }
 
-    /// Resources are `r0`, `r1` and so on, Primary on the first node.
+    /// Starts shimai with the resources `r0`, `r1` and so on, Primary on the first node.
     pub(super) fn ours(setup: Setup<'_>) -> Result<Self> {
         let mut server = Self::at(setup.store, "alpha/r0.nbd")?;
         server.configure(setup)?;
@@ -153,7 +153,7 @@ impl Server {
     }
 
     fn configure(&self, setup: Setup<'_>) -> Result<()> {
-        // All ports are held until all are known, so they differ.
+        // Hold all ports until all are allocated, so that they differ.
         let (mut text, mut held) = (String::new(), Vec::new());
         for resource in 0..setup.resources {
             text += &format!("resource r{resource} {{ protocol C; {}\n", setup.options);
@@ -175,7 +175,7 @@ impl Server {
         Ok(fs::write(self.path("shimai.conf"), text)?)
     }
 
-    /// One for both nodes, which vouches for itself.
+    /// Creates one self-signed certificate for both nodes, and returns its directory.
     fn certificates(&self) -> Result<&Path> {
         if !self.path("ca-cert.pem").exists() {
             let words = "req -x509 -newkey ed25519 -nodes -subj /CN=pair -keyout server-key.pem -out server-cert.pem \
@@ -193,7 +193,7 @@ impl Server {
         command
     }
 
-    /// `shimai` with these words, on a node.
+    /// Runs `shimai` with the arguments `words` on a node, and returns its output.
     pub(super) fn ask(&self, node: usize, words: &str) -> Result<String> {
         output(self.command("shimai", node).args(words.split(' ')))
     }
@@ -202,7 +202,7 @@ impl Server {
         (0..setup.resources).try_for_each(|resource| self.ask(node, &format!("{words} r{resource}")).map(drop))
     }
 
-    /// A number of `status --json` of the first node's first resource.
+    /// Returns the number at the JSON `pointer` in the status of `r0` on the first node.
     pub(super) fn count(&self, pointer: &str) -> Result<f64> {
         let status: Value = serde_json::from_str(&self.ask(0, "status --json r0")?)?;
         status[0].pointer(pointer).and_then(Value::as_f64).with_context(|| format!("no {pointer} in {status}"))
@@ -221,24 +221,25 @@ impl Server {
         Ok(())
     }
 
-    /// Of all its processes and their threads so far, in user and kernel mode. The kernel's own threads are in nobody's figure.
+    /// Returns the user and system time of all the server's processes so far. Kernel threads are not counted for any
+    /// server.
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
         let seconds = |process: &Child| {
             let text = fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
-            // USER_HZ is 100 wherever Linux runs.
+            // USER_HZ is 100 on all Linux systems.
             Ok(ticks(&text).with_context(|| format!("unexpected {text:?}"))? as f64 / 100.0)
         };
         self.processes.iter().map(seconds).sum()
     }
 
-    /// The most that its first process has had resident.
+    /// Returns the peak resident memory of the first process, in MiB.
     pub(super) fn peak_mib(&self) -> Result<f64> {
         let text = fs::read_to_string(format!("/proc/{}/status", self.processes[0].id()))?;
         let kib = text.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next());
         Ok(kib.context("the server is gone")?.parse::<f64>()? / 1024.0)
     }
 
-    /// Writes back what is dirty, so that nobody pays for another's writes.
+    /// Flushes dirty pages, so that a run does not pay for an earlier run's writes.
     pub(super) fn settle(&self) -> Result<()> {
         run(Command::new("sync").arg("--file-system").arg(self.folder.path()))
     }
@@ -247,14 +248,15 @@ impl Server {
 pub(super) fn make_image(path: &Path, bytes: u64) -> Result<()> {
     let mut file = fs::File::create(path)?;
     if bytes == IMAGE_BYTES {
-        // Page by page, as random writes would fill the cache: a large folio makes each small write into it dearer.
+        // Write page by page, as random writes would fill the cache. Large folios would make later small writes more
+        // expensive.
         (0..bytes >> 12).try_for_each(|_| file.write_all(&[0x5a; 4096]))?;
     }
     file.set_len(bytes)?;
     Ok(file.sync_all()?)
 }
 
-/// The 14th and 15th field; the second one may contain blanks and is in brackets.
+/// Returns utime plus stime, fields 14 and 15 of `/proc/PID/stat`. Field 2 is in parentheses and may contain spaces.
 fn ticks(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split(' ').skip(11);

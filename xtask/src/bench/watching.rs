@@ -1,7 +1,7 @@
-//! What it costs to be watched: writes while a balancer asks, and a scrape of many volumes.
+//! Measures the cost of monitoring: write latency under health checks, and a metrics scrape of many volumes.
 //!
-//! A shared machine changes its pace by far more than 2 % within seconds. So the sides take hundreds of short turns on one connection,
-//! and a side against itself shows what is left of the noise.
+//! A shared machine's speed varies by far more than 2 % within seconds. So the sides alternate in hundreds of short
+//! turns on one connection, and comparing a side with itself shows the remaining noise.
 
 #![allow(clippy::disallowed_methods, reason = "those who watch have a pace")]
 
@@ -19,19 +19,19 @@ use super::lines::seconds;
 use super::servers::{Server, Setup, Store};
 use super::{COLUMNS, Goal, Measure, heading, many_rounds, rounds, row};
 
-/// As long as a daemon keeps an answer, so that each turn pays for a new one.
+/// The length of a turn. It equals the daemon's cache time for a check result, so each turn pays for one refresh.
 const TURN: Duration = Duration::from_millis(100);
 const TURNS_A_ROUND: usize = 60;
 const BLOCK_BYTES: u32 = 4096;
-/// That are written in turn.
+/// The number of blocks that are written in rotation.
 const BLOCKS: u64 = 4096;
 const BETWEEN_CHECKS: Duration = Duration::from_millis(1);
-/// Longer than a daemon keeps an answer.
+/// The pause between scrapes, longer than the daemon's cache time.
 const BETWEEN_SCRAPES: Duration = Duration::from_millis(300);
 
 const THIS_THREAD: Pid = Pid::from_raw(0);
 
-/// Where the writer and the resources' threads run; where the asker and the control threads do.
+/// CPU sets: `data` for the writer and the resource threads, `checks` for the health checker and the control threads.
 #[derive(Clone, Copy)]
 struct Processors {
     data: CpuSet,
@@ -59,7 +59,7 @@ impl Processors {
     }
 }
 
-/// Of a turn's writes in microseconds, the shortest first.
+/// The write latencies of one turn in microseconds, in ascending order.
 type Latencies = Vec<f64>;
 const MEDIAN: Measure<Latencies> = ("p50 µs", |it| it[it.len() / 2]);
 const MEAN: Measure<Latencies> = ("mean µs", |it| it.iter().sum::<f64>() / it.len() as f64);
@@ -110,7 +110,8 @@ fn checked(name: &str, setup: Setup<'_>, processors: Processors) -> Result<()> {
     Ok(())
 }
 
-/// The least that answers: what is left is the cost of TCP and of the asker, who shares the processors here. It ends with this program.
+/// Starts a minimal HTTP responder and returns its address. It shows the cost of TCP and of the checker, which shares
+/// the CPUs. It runs until this program exits.
 fn bare_server() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
@@ -130,7 +131,7 @@ fn open(server: &Server) -> Result<UnixStream> {
     Ok(volume)
 }
 
-/// One after the other, for a turn.
+/// Writes one block at a time for one `TURN`, and returns the latencies.
 fn writes(volume: &mut UnixStream) -> Result<Latencies> {
     let (begun, mut latencies, mut reply) = (Instant::now(), Vec::new(), [0; 16]);
     while begun.elapsed() < TURN {
@@ -164,7 +165,7 @@ fn while_asked<T>(address: &str, from: &CpuSet, work: impl FnOnce() -> Result<T>
     })
 }
 
-/// On a connection of its own, as HAProxy asks.
+/// Sends a GET on a new connection, as HAProxy does, and requires status 200.
 fn get(address: &str, path: &str) -> Result<()> {
     let (mut stream, mut answer) = (TcpStream::connect(address)?, String::new());
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
