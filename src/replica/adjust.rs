@@ -45,7 +45,7 @@ impl Resource {
         for (peer, (wanted, digests)) in peers.iter().enumerate().take(self.peers.len()) {
             self.refuse_net_options(peer, wanted, digests)?;
         }
-        // // I/O that is suspended for lack of data stays so until data is reachable or an operator resumes it.
+        // I/O that is suspended for lack of data stays so until data is reachable or an operator resumes it.
         self.settings.suspend_without_data = suspend_without_data;
         let paces: Vec<_> = self.volumes.iter().map(|volume| volume.settings.resync).collect();
         for (state, settings) in self.volumes.iter_mut().zip(volumes) {
