@@ -1,4 +1,5 @@
-//! Commands that the daemon carries out: ask, show where it stands, print the answer, exit as DRBD's tools do.
+//! Runs the commands that the daemon executes: sends the request, shows progress, prints the reply and returns the exit
+//! code that DRBD's tools would.
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -17,13 +18,13 @@ use crate::control::{Request, Response, Verb};
 use crate::io::terminal::columns;
 use crate::model::text::printable;
 
-/// The daemon's number for a resource that is not up.
+/// The daemon's error code for a resource that is not up.
 const NOT_UP: i32 = ConfigurationRefusal::ResourceUnknown.number();
-/// Columns where there is no terminal to ask.
+/// The output width in columns if no terminal reports one.
 const WIDTH_DEFAULT: usize = 80;
 
-/// Sends the command's request and prints the answer; the exit code. `None`, and nothing is printed, if the resource is not
-/// up and the command can do without.
+/// Sends the command's request, prints the reply and returns the exit code. Returns `None` without printing if the
+/// resource is not up and the command also works offline (`outdate`).
 pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result<Option<u8>> {
     let is_offline_too = request.verb == Verb::Outdate && request.resource.is_some();
     if reads_configuration(request.verb) {
@@ -64,14 +65,14 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
     if is_down { Ok(None) } else { printed.map(Some) }
 }
 
-/// Whether the daemon looks into the file that we were given.
+/// True if the daemon reads the configuration file to execute `verb`.
 fn reads_configuration(verb: Verb) -> bool {
     let sets_options =
         matches!(verb, Verb::DiskOptions | Verb::NetOptions | Verb::ResourceOptions | Verb::PeerDeviceOptions);
     sets_options || matches!(verb, Verb::Up | Verb::Adjust | Verb::AdjustPlan)
 }
 
-/// Whether the answer is for people alone, and so in their language.
+/// True if the reply is prose for people, which is translated, rather than data for programs.
 fn is_prose(request: &Request) -> bool {
     let words: Vec<&str> = request.options.words.iter().map(String::as_str).collect();
     let lists_values =
@@ -82,7 +83,7 @@ fn is_prose(request: &Request) -> bool {
     !(is_data || lists_values || request.options.json || words.contains(&"--json"))
 }
 
-/// How a status is printed.
+/// The output format of a status.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Rendering {
     Text(RenderOptions),
@@ -124,11 +125,11 @@ impl Rendering {
     }
 }
 
-/// Where an answer goes.
+/// Prints the daemon's reply to standard output, standard error and the progress line.
 struct Page<O, E, P> {
-    /// What the command was about, for messages.
+    /// The command's target, used as the prefix of error messages.
     subject: String,
-    /// What it prints is all there is to the command, so it ends where nobody reads that.
+    /// True if the command only prints information, so it stops when standard output is closed.
     only_looks: bool,
     is_prose: bool,
     rendering: Rendering,
@@ -139,7 +140,7 @@ struct Page<O, E, P> {
 }
 
 impl<O: Write, E: Write, P: Write> Page<O, E, P> {
-    /// Prints lines until the one that ends the answer.
+    /// Prints responses up to the final one, and returns the exit code.
     fn print(&mut self, responses: impl Iterator<Item = Result<Response, ClientError>>) -> anyhow::Result<u8> {
         for response in responses {
             if !matches!(response, Ok(Response::Progress { .. })) {
@@ -152,8 +153,8 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
         anyhow::bail!("shimaid's reply is incomplete")
     }
 
-    /// Prints one line; the exit code if it ended the answer. What became of a command is told by that code also where
-    /// nobody reads the words.
+    /// Prints one response, and returns the exit code if it is the final one. Unless `only_looks` is set, write errors
+    /// are ignored, so that the exit code reports the outcome even on a closed pipe.
     fn print_one(&mut self, response: Response) -> io::Result<Option<u8>> {
         let (text, exit) = match response {
             Response::Progress { sentence, percent, rate_bytes_per_s, seconds_left } => {
@@ -177,7 +178,8 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
     }
 }
 
-/// Says what failed and names the command that helps; the exit code. A failure never exits with 0, whatever the daemon says.
+/// Prints a failure and the suggested next command, and returns the exit code. The code is never 0, even if the daemon
+/// sent 0.
 pub(super) fn complain(err: &mut impl Write, subject: &str, failure: Response) -> u8 {
     if let Some(complaint) = failure.complaint() {
         let _ = writeln!(err, "{}: {}", printable(subject), translated(&complaint));
@@ -194,7 +196,7 @@ pub(super) fn escaped_on_terminal(text: &str) -> String {
     if io::stdout().is_terminal() { printable(text) } else { text.to_owned() }
 }
 
-/// Columns of the terminal: its own word, else what the shell exports.
+/// Returns the terminal's width in columns, falling back to `$COLUMNS` and then to the default.
 pub(super) fn width(terminal: impl AsFd) -> usize {
     let exported = || std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     columns(terminal).or_else(exported).filter(|&columns| columns >= 20).unwrap_or(WIDTH_DEFAULT)
@@ -205,7 +207,7 @@ mod tests {
     use super::*;
     use crate::control::StateRefusal;
 
-    /// Exit code, standard output and standard error.
+    /// Prints `responses`, and returns the exit code, standard output and standard error.
     fn printed(responses: Vec<Response>) -> (Option<u8>, String, String) {
         let mut page = Page {
             subject: "data".into(),

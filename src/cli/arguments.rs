@@ -1,6 +1,6 @@
-//! The commands and options of `shimai`, with their help.
+//! The commands and options of `shimai`, with their help texts.
 //!
-//! Verbs, options and their spelling are those of `drbdadm`, so that fingers and scripts need not learn. A target is
+//! Commands and options are spelled as in `drbdadm`, so that existing habits and scripts keep working. A target is
 //! `RESOURCE`, `RESOURCE/VOLUME` or `all`.
 
 use clap::{Args, Parser, Subcommand};
@@ -26,7 +26,7 @@ use crate::control::{Options, Request, Verb};
 #[derive(Clone, Debug, Parser)]
 #[command(name = "shimai", version, max_term_width = 100, infer_subcommands = false, disable_help_subcommand = true)]
 pub struct Arguments {
-    /// What all commands take.
+    /// The options that all commands accept.
     #[command(flatten)]
     pub common: Common,
     /// What to do.
@@ -51,18 +51,18 @@ pub struct Common {
     pub timeout: Option<u64>,
     #[command(flatten)]
     pub(super) io: super::io_backend::IoOptions,
-    /// A configuration that came from there.
+    /// The configuration read from standard input (`--config -`).
     #[arg(skip)]
     pub(super) standard_input: StandardInput,
     #[command(flatten)]
     pub(super) added: AddedOptions,
 }
 
-/// Seconds after which a command that does not wait by nature gives up.
+/// The default timeout for commands whose purpose is not to wait.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 
 impl Common {
-    /// How long the command may take; `None` is for ever.
+    /// Returns the command's timeout, or `None` for no limit. A command that `waits` has a limit only with `--timeout`.
     #[must_use]
     pub fn deadline(&self, waits: bool) -> Option<Duration> {
         match self.timeout {
@@ -258,7 +258,7 @@ pub struct CreateMd {
     pub al_stripe_size: Option<StripeBlocks>,
 }
 
-/// The size of a stripe of the activity log.
+/// The size of an activity log stripe, in 4 KiB blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StripeBlocks(pub u32);
 
@@ -577,7 +577,7 @@ pub struct RestoreMd {
     pub force: bool,
 }
 
-/// What `bench` can do.
+/// The load types that `bench --load` accepts.
 const LOADS: [&str; 5] = ["read", "write", "randread", "randwrite", "randrw"];
 
 /// Options of `bench`.
@@ -618,7 +618,7 @@ pub struct Bench {
 }
 
 impl Command {
-    /// The request for the daemon; `None` for what is done without it.
+    /// Builds the request for the daemon. Returns `None` if the command is not a single daemon request.
     #[must_use]
     pub fn request(&self) -> Option<Request> {
         if let Self::Backups(Backups::Checkpoint(command)) = self {
@@ -673,7 +673,7 @@ impl Command {
         Some(Request { id: 0, verb, resource, volume, options })
     }
 
-    /// What the command is about, where that is part of a configuration.
+    /// Returns the command's target, if the command applies to resources of the configuration.
     pub fn target_mut(&mut self) -> Option<&mut Target> {
         Some(match self {
             Self::CreateMd(CreateMd { target, .. })
@@ -735,7 +735,7 @@ impl Command {
         })
     }
 
-    /// Verb and target; `None` for what is done without the daemon.
+    /// Returns the verb and target of the daemon request, or `None` if the command is not a single daemon request.
     fn simple_request(&self) -> Option<(Verb, Option<&Target>)> {
         Some(match self {
             Self::Up(on) => (Verb::Up, Some(&on.target)),

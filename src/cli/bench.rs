@@ -1,10 +1,10 @@
-//! `bench`: a load on a volume from an NBD client's point of view, and what it measures.
+//! The `bench` command: loads a volume as an NBD client, and measures throughput and latency.
 //!
-//! Each connection has a thread and keeps `depth` requests in flight: whatever is answered is replaced at once. A flush
-//! goes out among the writes and is measured on its own. Everything is counted from the answer back to the request.
+//! Each connection has a thread and keeps `depth` requests in flight, replacing each completed one immediately. Flushes
+//! are sent between the writes and measured separately. Latency is the time from request to reply.
 //!
-//! A rate is what was answered by the time it took, from the first request, when all connections stand, to the last answer:
-//! requests that are slow must not count as if they had been answered in time.
+//! A rate is the completed requests divided by the time from the first request (sent once all connections are open) to
+//! the last reply. Slow requests therefore do not count as if they had completed in time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,14 +18,14 @@ use crate::io::descriptor_limit;
 use crate::io::random::random_u64;
 use crate::nbd::client::ClientEvent;
 
-/// How long to wait for answers before looking at the clock.
+/// How long to wait for replies before checking the clock.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// How long after the end the last answers may take.
+/// The timeout for outstanding replies after the measurement ends.
 const LAST_ANSWERS: Duration = Duration::from_secs(30);
-/// Requests begin at multiples of this.
+/// The alignment of request offsets.
 const ALIGNMENT: u64 = 4096;
 
-/// What a request was.
+/// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Read,
@@ -45,7 +45,7 @@ impl Kind {
     }
 }
 
-/// What one kind of request did.
+/// The measurements for one type of request.
 #[derive(Clone, Debug, Default)]
 struct Tally {
     latencies: Histogram,
@@ -53,7 +53,7 @@ struct Tally {
     errors: u64,
 }
 
-/// What was measured, by kind.
+/// The measurements, by request type.
 #[derive(Clone, Debug, Default)]
 struct Tallies(BTreeMap<Kind, Tally>);
 
@@ -68,7 +68,7 @@ impl Tallies {
     }
 }
 
-/// A small generator; the quality of the places does not matter, its speed does.
+/// An xorshift generator for request offsets, where speed matters more than quality.
 #[derive(Debug)]
 pub(super) struct Random(u64);
 
@@ -84,7 +84,7 @@ impl Random {
         self.0
     }
 
-    /// Below `bound`, which is not 0.
+    /// Returns a random number below `bound`, which must not be 0.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
@@ -117,7 +117,7 @@ pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
     Ok(u8::from(all.0.values().any(|tally| tally.errors > 0)))
 }
 
-/// An address, or a resource of this node.
+/// Resolves `volume`, an NBD URI or a resource on this node, to an NBD address.
 fn address(common: &Common, volume: &str) -> anyhow::Result<Address> {
     if volume.contains("://") {
         return volume.parse();
@@ -137,9 +137,9 @@ fn check(options: &Bench) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All connections, before any of them is used.
+/// Opens all `count` connections before any of them is used.
 fn connections(address: &Address, count: u32) -> anyhow::Result<Vec<Connection>> {
-    // If it stays too low, a connection says so.
+    // If the limit stays too low, opening a connection reports the error.
     let _ = descriptor_limit::raise();
     let hint = |number| if number > 1 { " (shimaid's limit is set by --nbd-max-clients)" } else { "" };
     let open =
@@ -154,7 +154,7 @@ struct InFlight {
     since: Instant,
 }
 
-/// One connection at work.
+/// The load generator of one connection.
 struct Worker<'a> {
     options: &'a Bench,
     connection: Connection,
@@ -169,7 +169,7 @@ struct Worker<'a> {
     tallies: Tallies,
 }
 
-/// What one connection measured, and when its last answer came.
+/// Runs the load on one connection. Returns its measurements and the time of its last reply.
 fn worker(connection: Connection, options: &Bench, number: u64, seed: u64) -> anyhow::Result<(Tallies, Instant)> {
     let range_bytes = options.range_bytes.unwrap_or(u64::MAX).min(connection.bytes);
     let largest = options.block_bytes.iter().copied().max().unwrap_or(4096);
@@ -184,7 +184,7 @@ fn worker(connection: Connection, options: &Bench, number: u64, seed: u64) -> an
         random,
         payload,
         range_bytes,
-        // Sequential connections begin apart from each other.
+        // With a sequential load, each connection starts at a different offset.
         position: range_bytes / u64::from(options.connections) * number / ALIGNMENT * ALIGNMENT,
         writes_since_flush: 0,
         in_flight: BTreeMap::new(),
@@ -332,7 +332,7 @@ fn print_json(tallies: &Tallies, seconds: f64) {
     emit!("{}", serde_json::json!({ "seconds": seconds, "kinds": kinds }));
 }
 
-/// `87 µs`, `1.5 ms`.
+/// Formats a latency with its unit, such as `87 µs` or `1.5 ms`.
 fn shown(latency: Duration) -> String {
     let micros = latency.as_secs_f64() * 1e6;
     match micros {

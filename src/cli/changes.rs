@@ -1,4 +1,5 @@
-//! The arguments of `disk-options` and its like: every option that the configuration's table has for the command.
+//! The arguments of `disk-options`, `net-options` and similar commands, generated from the configuration's option
+//! table.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -9,25 +10,25 @@ use super::arguments::Target;
 use crate::config::check_typed;
 use crate::config::options::{Kind, OptionSpec, Section, Settable};
 
-/// Options to set, those of the command `K`.
+/// The option overrides given to command `K`.
 #[derive(Clone, Debug)]
 pub struct Changes<K> {
-    /// Of which resource or volume.
+    /// The resource or volume to change.
     pub target: Target,
-    /// By name, as in a file.
+    /// The new values, by the option's name in a `.res` file.
     pub set: BTreeMap<String, String>,
-    /// What is not named gets its default.
+    /// True if all other options are reset to their defaults (`--set-defaults`).
     pub defaults: bool,
     of: PhantomData<K>,
 }
 
 /// A command that sets options.
 pub trait Sets {
-    /// Which.
+    /// The group of options that the command can set.
     const OPTIONS: Settable;
 }
 
-/// One row a command.
+/// Defines a marker type that implements `Sets` for each command.
 macro_rules! commands {
     ($($name:ident $command:literal)+) => {$(
         #[doc = concat!("`", $command, "`")]
@@ -57,7 +58,8 @@ impl<K: Sets> Args for Changes<K> {
     }
 }
 
-/// How the option is typed. `--timeout` is how long a command may take, whatever the command.
+/// Returns the option's name on the command line. The net option `timeout` is renamed, because `--timeout` is the time
+/// limit of every command.
 const fn typed_as(spec: &OptionSpec) -> &'static str {
     match (spec.section, spec.name.as_bytes()) {
         (Section::Net, b"timeout") => NET_TIMEOUT,
@@ -65,7 +67,7 @@ const fn typed_as(spec: &OptionSpec) -> &'static str {
     }
 }
 
-/// The option `timeout` of connections.
+/// The command-line name of the net option `timeout`.
 pub(super) const NET_TIMEOUT: &str = "net-timeout";
 
 fn argument(of: Settable, spec: &'static OptionSpec) -> Arg {

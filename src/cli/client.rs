@@ -1,4 +1,5 @@
-//! One request to the daemon and the lines of its answer, with a deadline that says what it waited for.
+//! The admin socket client: sends one request to the daemon and reads the reply line by line. A timeout error names
+//! what the daemon was waiting for.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
@@ -10,70 +11,71 @@ use crate::control::status::DaemonInfo;
 use crate::control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decode_response, encode};
 use crate::io::clock;
 
-/// How much longer than the daemon we wait, so that its better sentence arrives.
+/// Extra time that the client waits beyond the daemon's timeout, so that the daemon's more precise error arrives first.
 const MARGIN: Duration = Duration::from_secs(3);
 
-/// How long a daemon may take from its lock to its socket, or at its end from one to the other.
+/// How long a starting or stopping daemon may hold its lock without listening on its socket.
 const CHANGE_OF_STATE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why there is no answer.
+/// The reason why a request to the daemon got no complete reply.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody listens.
+    /// No daemon is running.
     #[error("shimaid does not answer at {}: {source}; is it running, and with the same run directory?", path.display())]
     Unreachable {
-        /// The socket.
+        /// The path of the admin socket.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// It runs, and we cannot talk to it. Whoever takes its resources for stopped would make a second Primary.
+    /// The daemon is running, but connecting to it failed. Callers must not assume that its resources are stopped, or
+    /// they could promote a second Primary.
     #[error(
         "shimaid is running but cannot be reached at {}: {source}; its resources are unaffected. If the socket \
          file was removed, restart the daemon; if permission is denied, run as root",
         path.display()
     )]
     OutOfReach {
-        /// The socket.
+        /// The path of the admin socket.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// It took too long.
+    /// The request timed out.
     #[error("no reply within {} s while waiting for: {waited_for}", after.as_secs())]
     Deadline {
-        /// How long we waited.
+        /// The timeout that expired.
         after: Duration,
-        /// The last thing the daemon said it was doing, or the request.
+        /// The daemon's last progress message, or else the request.
         waited_for: String,
     },
     /// The connection broke.
     #[error("the connection to shimaid broke while waiting for: {waited_for}")]
     Broken {
-        /// The last thing the daemon said it was doing, or the request.
+        /// The daemon's last progress message, or else the request.
         waited_for: String,
-        /// What the system says; none if the daemon closed it.
+        /// The operating system's error, or `None` if the daemon closed the connection.
         source: Option<io::Error>,
     },
-    /// The daemon speaks differently; it is probably of another version.
+    /// The reply cannot be decoded, probably because the daemon has a different version.
     #[error("cannot decode shimaid's reply: {0}")]
     Decode(#[from] DecodeError),
 }
 
-/// A request under way.
+/// The stream of responses to a request that has been sent.
 #[derive(Debug)]
 pub struct Answer {
     reader: BufReader<UnixStream>,
-    /// The deadline and the time from the request to it.
+    /// The deadline, and the requested timeout for the error message.
     deadline: Option<(Instant, Duration)>,
     waited_for: String,
     is_over: bool,
-    /// What has arrived of the next line.
+    /// The bytes of the next line received so far.
     line: Vec<u8>,
 }
 
-/// Sends the request; the answer is read from what is returned.
+/// Sends `request` to the daemon, and returns a reader for the responses.
 pub fn ask(socket: &Path, mut request: Request, timeout: Option<Duration>) -> Result<Answer, ClientError> {
     let unreachable = |source| ClientError::Unreachable { path: socket.into(), source };
     let mut stream = connect(socket)?;
@@ -91,7 +93,7 @@ pub fn ask(socket: &Path, mut request: Request, timeout: Option<Duration>) -> Re
     })
 }
 
-/// All that the daemon answers, once it has done what was asked; a failure in its own words.
+/// Sends `request` and collects all responses. A refusal or failure becomes an error with the daemon's message.
 pub(super) fn answered(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
     let mut answer = ask(socket, request, Some(timeout))?;
     let mut lines = Vec::new();
@@ -114,14 +116,14 @@ pub(super) fn daemon_info(socket: &Path) -> DaemonInfo {
     }
 }
 
-/// Words for the cluster manager.
+/// Builds a request that passes the command `words` to the cluster manager.
 pub(super) fn to_manager<'a>(words: impl IntoIterator<Item = &'a str>) -> Request {
     let mut request = Request::new(Verb::Cluster, None);
     request.options.words = words.into_iter().map(str::to_owned).collect();
     request
 }
 
-/// The lines that the cluster manager answers; or what the daemon says instead.
+/// Sends a command to the cluster manager. Returns its text output, or the refusal or failure response.
 pub(super) fn manager_says<'a>(
     socket: &Path,
     words: impl IntoIterator<Item = &'a str>,
@@ -138,7 +140,8 @@ pub(super) fn manager_says<'a>(
     Ok(Ok(text))
 }
 
-/// A daemon that begins or ends has its lock and no socket for a moment.
+/// Connects to the admin socket. Retries briefly, because a starting or stopping daemon holds its lock without a
+/// socket.
 fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
     let deadline = Instant::now() + CHANGE_OF_STATE;
     loop {
@@ -158,7 +161,8 @@ fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
     }
 }
 
-/// Whether a daemon holds the lock beside the socket. It is looked up, not tried: a daemon that starts at that moment must get it.
+/// True if a daemon holds the lock file next to the socket. This reads `/proc/locks` instead of trying the lock, which
+/// could make a starting daemon fail to get it.
 fn is_served(socket: &Path) -> bool {
     let path = socket.with_file_name("shimaid.lock");
     let Ok(lock) = std::fs::metadata(&path) else { return false };
@@ -167,8 +171,8 @@ fn is_served(socket: &Path) -> bool {
     locks.lines().any(|line| is_lock_of(line, &lock, process.trim()))
 }
 
-/// Whether a line as `3: FLOCK  ADVISORY  WRITE 4711 00:1a:1234 0 EOF` is about that file. Some file systems have another device
-/// number there than the file says; then it is the process that is named in it.
+/// True if a `/proc/locks` line such as `3: FLOCK  ADVISORY  WRITE 4711 00:1a:1234 0 EOF` refers to `file`. Some file
+/// systems show a different device number there than `stat` does, so a matching inode and process ID also count.
 fn is_lock_of(line: &str, file: &std::fs::Metadata, process: &str) -> bool {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (major, minor) = (nix::sys::stat::major(file.dev()), nix::sys::stat::minor(file.dev()));
@@ -178,7 +182,7 @@ fn is_lock_of(line: &str, file: &std::fs::Metadata, process: &str) -> bool {
 }
 
 impl Answer {
-    /// The next line of the answer; `None` after the one that ended it.
+    /// Returns the next response, or `None` after the final one.
     pub fn next_response(&mut self) -> Result<Option<Response>, ClientError> {
         if self.is_over {
             return Ok(None);
@@ -193,14 +197,14 @@ impl Answer {
         Ok(Some(response))
     }
 
-    /// Fills `line` up to its line feed.
+    /// Reads into `line` up to and including the next line feed.
     fn read_line(&mut self) -> Result<(), ClientError> {
         loop {
             self.arm_deadline()?;
             let arrived = match self.reader.fill_buf() {
                 Ok([]) => return Err(self.broken(None)),
                 Ok(arrived) => arrived,
-                // The deadline is looked at above.
+                // `arm_deadline` checks the deadline on the next iteration.
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => continue,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(self.broken(Some(error))),
@@ -218,7 +222,7 @@ impl Answer {
         }
     }
 
-    /// Lets the next read end at the deadline, or says that it has passed.
+    /// Sets the read timeout to the remaining time, or fails if the deadline has passed.
     fn arm_deadline(&self) -> Result<(), ClientError> {
         let Some((at, after)) = self.deadline else { return Ok(()) };
         let left = at.saturating_duration_since(Instant::now());
@@ -233,7 +237,7 @@ impl Answer {
     }
 }
 
-/// The request as it was typed.
+/// Formats the request as a command line, for error messages.
 fn described(request: &Request) -> String {
     let target = request.resource.as_deref().unwrap_or("all");
     match request.volume {
@@ -249,7 +253,8 @@ mod tests {
     use std::os::unix::net::UnixListener;
     use std::thread::JoinHandle;
 
-    /// A daemon that reads one request, says these lines, and keeps the connection until asked to end.
+    /// Starts a mock daemon that reads one request and sends `lines`. The connection stays open until the thread's
+    /// result is dropped.
     fn daemon(lines: Vec<Vec<u8>>) -> (tempfile::TempDir, PathBuf, JoinHandle<(Request, UnixStream)>) {
         let folder = tempfile::tempdir().expect("there is room for a socket");
         let path = folder.path().join("control.sock");

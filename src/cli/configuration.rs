@@ -1,4 +1,4 @@
-//! The configuration file, for what is done without the daemon.
+//! Loads the configuration file for the commands that work without the daemon.
 
 use std::cell::OnceCell;
 use std::io::{self, Write};
@@ -17,15 +17,15 @@ use crate::wire::auth::Hash;
 
 /// Exit code: an unknown resource.
 const EXIT_USAGE: u8 = 1;
-/// Exit code: the configuration has faults.
+/// Exit code: the configuration is invalid.
 const EXIT_CONFIGURATION: u8 = 10;
-/// Exit code: nothing to talk to.
+/// Exit code: the configuration file cannot be read, or no daemon is running.
 const EXIT_EXECUTION: u8 = 20;
 
-/// The configuration on standard input.
+/// The `--config` value that selects standard input.
 const STANDARD_INPUT: &str = "-";
 
-/// What came from standard input: it comes once, and a command may look at its configuration twice.
+/// Caches standard input, which can be read only once, because a command may load its configuration twice.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StandardInput(OnceCell<Result<Vec<u8>, Unreadable>>);
 
@@ -61,7 +61,7 @@ impl Files for OnDisk<'_> {
     }
 }
 
-/// Reads the configuration; its faults go to standard error, and become an exit code.
+/// Reads the configuration. On errors, prints them to standard error and returns the exit code.
 pub(super) fn load(common: &Common) -> Result<Config, u8> {
     read(common).map_err(|errors| {
         errors.iter().for_each(|error| remark!("{error}"));
@@ -76,12 +76,12 @@ fn read(common: &Common) -> Result<Config, Vec<ConfigError>> {
         None => default_file(|path| Path::new(path).exists()).to_owned(),
     };
     let config = Config::load(&path, &OnDisk { standard_input: &common.standard_input })?;
-    // Whoever plays another node has not that one's addresses.
+    // With `--node`, the command may act for another node, so this machine's addresses do not apply.
     let addresses = if common.node.is_none() { interfaces::addresses().unwrap_or_default() } else { Vec::new() };
     Ok(config.at(addresses))
 }
 
-/// The path of the configuration as the daemon finds it, which runs elsewhere.
+/// Makes the configuration path absolute, because the daemon has a different working directory. Refuses standard input.
 pub(super) fn path_for_daemon(path: &Path) -> anyhow::Result<String> {
     if path.as_os_str() == STANDARD_INPUT {
         anyhow::bail!("the daemon cannot read the configuration from this command's standard input; name a file");
@@ -99,15 +99,15 @@ pub(super) fn node(common: &Common) -> anyhow::Result<String> {
     }
 }
 
-/// The resources that are meant.
+/// The resources that a command's target selects.
 pub(super) struct Meant {
     pub(super) resources: Vec<Resource>,
-    /// What has to be exited with because of others that could not be understood; 0 if there are none.
+    /// The exit code caused by selected resources that could not be resolved, or 0 if there are none.
     pub(super) exit: u8,
 }
 
-/// The resources that are meant, as this node sees them. What cannot be goes to standard error; among all of them it does
-/// not keep the rest from their turn.
+/// Resolves the resources that `target` selects, for this node. Errors go to standard error. With `all`, an invalid
+/// resource does not prevent the others from being returned.
 pub(super) fn resources(common: &Common, target: &Target) -> anyhow::Result<Result<Meant, u8>> {
     let node = node(common)?;
     Ok(load(common).and_then(|config| meant(&config, &node, target)))
@@ -145,14 +145,14 @@ fn exit_of(error: &ResolveError) -> u8 {
     }
 }
 
-/// Refuses a volume where only whole resources can be meant.
+/// Refuses a volume as the target of a command that applies only to whole resources.
 fn whole(target: &Target, verb: &str) -> Result<(), u8> {
     let (Some(name), Some(volume)) = (&target.resource, target.volume) else { return Ok(()) };
     remark!("{verb} applies to whole resources; name {name} without /{volume}");
     Err(EXIT_USAGE)
 }
 
-/// `dump`: all of it, or one resource.
+/// Runs `dump`: prints the whole configuration, or one resource.
 pub(super) fn dump(common: &Common, target: &Target) -> anyhow::Result<u8> {
     if let Err(exit) = whole(target, "dump") {
         return Ok(exit);
@@ -177,7 +177,7 @@ pub(super) fn dump(common: &Common, target: &Target) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// `dump-xml`: all of it, or one resource of this node.
+/// Runs `dump-xml`: prints the whole configuration, or one resource of this node, as XML.
 pub(super) fn dump_xml(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let node = node(common)?;
     let config = match load(common) {
@@ -198,7 +198,7 @@ pub(super) fn dump_xml(common: &Common, target: &Target) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// The part of a dump that is about one resource: from its comment to the next one's.
+/// Extracts one resource from a dump: from its `# resource` comment up to the next one.
 fn section(text: &str, name: &str) -> String {
     const OPENING: &str = "# resource ";
     let mut lines = text.lines().skip_while(|line| {
@@ -211,7 +211,7 @@ fn section(text: &str, name: &str) -> String {
     lines.join("\n").trim_end().to_owned() + "\n"
 }
 
-/// `lint`: remarks on standard output; faults make the command fail.
+/// Runs `lint`: prints the findings to standard output, and fails if the configuration has errors.
 pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     if let Err(exit) = whole(target, "lint") {
         return Ok(exit);
@@ -233,7 +233,7 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     for lint in config.lint(target.resource.as_deref(), &served()) {
         tell!("{lint}");
     }
-    // What this node cannot make sense of is among the remarks already.
+    // The findings printed above already include this node's resolution errors.
     let is_fault = |name: &str| config.resolve(name, &node).is_err_and(|error| error.is_fault());
     let names = config.resources().iter().map(|resource| resource.name.as_str());
     let mut names = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name));
@@ -245,7 +245,7 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     Ok(if has_fault { EXIT_CONFIGURATION } else { 0 })
 }
 
-/// What this version can do of all that a configuration may ask for.
+/// Returns the peer limit and the hash algorithms that this version supports.
 pub(super) fn served() -> Served {
     Served {
         peers_max: PEERS_MAX,
@@ -254,7 +254,7 @@ pub(super) fn served() -> Served {
     }
 }
 
-/// `lint --file`: who has no resources yet can have other files looked through all the same.
+/// Runs `lint --file`. It works even without a valid resource configuration.
 pub(super) fn lint_files(common: &Common, paths: &[String]) -> anyhow::Result<u8> {
     let hosts = read(common).map(|config| config.hosts()).unwrap_or_default();
     for path in paths {
@@ -264,7 +264,7 @@ pub(super) fn lint_files(common: &Common, paths: &[String]) -> anyhow::Result<u8
     Ok(0)
 }
 
-/// The hazards of the cluster, where a daemon runs that belongs to one.
+/// Prints the findings for the cluster configuration, if the local daemon is running and is a cluster member.
 fn lint_cluster(common: &Common) {
     match manager_says(&common.socket(), ["config", "lint"], common.deadline(false)) {
         Ok(Ok(hazards)) => hazards.lines().for_each(|line| tell!("{line}")),
@@ -273,13 +273,13 @@ fn lint_cluster(common: &Common) {
     }
 }
 
-/// `sample-config`: a configuration to begin with.
+/// Runs `sample-config`: prints a sample configuration.
 pub(super) fn sample() -> anyhow::Result<u8> {
     std::io::stdout().write_all(Config::sample_file().as_bytes())?;
     Ok(0)
 }
 
-/// `why` without a daemon to ask.
+/// Runs `why` when no daemon is reachable.
 pub(super) fn why_no_daemon(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let subject = target.resource.as_deref().unwrap_or("all");
     tell!("{subject}: no shimaid answers at {}", common.socket().display());

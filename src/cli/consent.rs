@@ -1,11 +1,11 @@
-//! Asking before data is thrown away.
+//! Asks for confirmation before a command discards data.
 //!
-//! `invalidate-remote` of a peer that is known to have writes which this node lacks, and `primary --force` of a disk that is
-//! not current, are asked about on a terminal, and refused without one, unless `--yes` was typed. Two blank disks have
-//! nothing to lose. Under DRBD's name it never asks.
+//! Two commands need it: `invalidate-remote` if the peer is known to have writes that this node lacks, and `primary
+//! --force` if the disk is not current. Without `--yes`, they prompt on a terminal and are refused otherwise. Two blank
+//! disks need no confirmation, and a command run under DRBD's name never asks.
 //!
-//! What the daemon cannot tell counts as something to lose. If that is so of the one resource that is named, its answer is
-//! that of the command, which is not given any more.
+//! If the daemon cannot report on a resource, that counts as possible data loss. If the command names that single
+//! resource, it is not sent, and exits with the daemon's error.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -22,30 +22,29 @@ use crate::io::date::date;
 use crate::model::generation_id::GenerationId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// Exit code: it was not agreed to.
+/// Exit code: the user did not confirm.
 const EXIT_REFUSED: u8 = 1;
 
-/// Whether the peer's data may be declared worthless; if not, that has been said and the exit code is returned.
+/// Gets confirmation for `invalidate-remote`. Without it, prints the reason and returns the exit code.
 pub(super) fn to_invalidate_remote(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
     let losses = discarded(common, target)?;
     Ok(losses.and_then(|losses| agreed(&losses, "Discard them?", "invalidate-remote --yes")))
 }
 
-/// Whether this node's data may be declared good, whatever the peer has; if not, that has been said and the exit code is
-/// returned.
+/// Gets confirmation for `primary --force`. Without it, prints the reason and returns the exit code.
 pub(super) fn to_force(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
     let losses = overruled(common, target)?;
     Ok(losses.and_then(|losses| agreed(&losses, "Continue with this node's data?", "primary --force --yes")))
 }
 
-/// What `invalidate-remote` would throw away.
+/// Describes the data that `invalidate-remote` would discard.
 fn discarded(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<String>, u8>> {
     let told = Told::about(common, target, Verb::SplitBrainShow)?;
     let known = losses(&told.reports()?, target);
     Ok(told.unknown(target).map(|unknown| known.into_iter().chain(unknown).collect()))
 }
 
-/// What `primary --force` would give up.
+/// Describes the data that `primary --force` would discard.
 fn overruled(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<String>, u8>> {
     let told = Told::about(common, target, Verb::SplitBrainShow)?;
     let reports = told.reports()?;
@@ -63,9 +62,9 @@ fn overruled(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<Stri
     Ok(told.unknown(target).map(|more| known.into_iter().chain(unknown.or(more)).collect()))
 }
 
-/// Says what will be lost and has it confirmed.
+/// Prints `losses` and asks the user to confirm, unless there are none. Returns the exit code on refusal.
 pub(super) fn agreed(losses: &[String], question: &str, command: &str) -> Result<(), u8> {
-    // Who cannot be asked has not agreed.
+    // A prompt that fails counts as a refusal.
     let agrees = losses.is_empty() || confirmed(losses, question, command).unwrap_or(false);
     if agrees { Ok(()) } else { Err(EXIT_REFUSED) }
 }
@@ -90,13 +89,13 @@ fn confirmed(losses: &[String], question: &str, command: &str) -> io::Result<boo
     Ok(agrees)
 }
 
-/// Said of what may be lost without anybody knowing.
+/// The warning for a resource whose possible data loss is unknown.
 const UNKNOWN: &str = "cannot determine which writes this will discard";
 
-/// What the daemon has told of the resources that are meant.
+/// The daemon's responses to a query about the target resources.
 struct Told {
     lines: Vec<Response>,
-    /// How the answer ended, if that was before everything was told.
+    /// The failure that ended the reply early, if any.
     failure: Option<Response>,
 }
 
@@ -129,8 +128,8 @@ impl Told {
         Ok(text.map_or(Ok(Vec::new()), |text| serde_json::from_str(text))?)
     }
 
-    /// A sentence if not everything was told. Of a single resource there is nothing to ask about then: that has been said
-    /// and the exit code is returned.
+    /// Returns a warning if the reply ended early. If the target is a single resource, prints the failure and returns
+    /// the exit code instead.
     fn unknown(self, target: &Target) -> Result<Option<String>, u8> {
         match (self.failure, &target.resource) {
             (Some(failure), Some(name)) => Err(complain(&mut io::stderr(), name, failure)),
@@ -141,10 +140,10 @@ impl Told {
     }
 }
 
-/// A sentence for each volume whose data is not current, and would be declared so.
+/// Returns a warning for each volume whose data is not current and would be forced to UpToDate.
 fn given_up(status: &ResourceStatus, report: &SplitBrainReport, now: Duration) -> Vec<String> {
     if status.role == Role::Primary {
-        // It is what it is asked to become.
+        // The node is already Primary, so the command changes nothing.
         return Vec::new();
     }
     let about = |volume: &VolumeStatus| report.volumes.iter().find(|about| about.number == volume.number);
@@ -158,7 +157,7 @@ fn forced(status: &ResourceStatus, volume: &VolumeStatus, about: &SplitBrainVolu
     let theirs = peer.volume(number)?;
     let is_connected = theirs.replication >= ConnectionState::Connected;
     if is_connected && theirs.peer_disk == DiskState::UpToDate {
-        // Its data is used, force or not.
+        // The peer's data is used, with or without `--force`.
         return None;
     }
     let blank = format!("{:016X}", GenerationId::JUST_CREATED.masked());
@@ -198,7 +197,7 @@ fn forced(status: &ResourceStatus, volume: &VolumeStatus, about: &SplitBrainVolu
     ))
 }
 
-/// Since when the peer may have written alone.
+/// Describes since when the peer may have written without this node.
 fn since(peer: &PeerStatus, now: Duration) -> String {
     match peer.away_ms {
         _ if peer.connection >= ConnectionState::Connected => "and this node has not".to_owned(),
@@ -210,7 +209,7 @@ fn since(peer: &PeerStatus, now: Duration) -> String {
     }
 }
 
-/// A sentence for each volume whose peer has something to lose.
+/// Returns a warning for each target volume on which the peer has writes that this node lacks.
 fn losses(reports: &[SplitBrainReport], target: &Target) -> Vec<String> {
     let is_meant = |number: u16| target.volume.is_none_or(|only| only == number);
     let volumes = reports.iter().flat_map(|report| report.volumes.iter().map(move |volume| (report, volume)));
@@ -222,7 +221,7 @@ fn losses(reports: &[SplitBrainReport], target: &Target) -> Vec<String> {
             let node = &report.node_name;
             let when = match (theirs.since, volume.ours.as_ref().and_then(|ours| ours.since)) {
                 (Some(since), _) => format!(" since {}", date(since)),
-                // It may have gone on alone before we did, or later.
+                // The peer may have started writing alone earlier or later than this node.
                 (None, Some(since)) => format!(
                     " ({node} has run alone since {}; run split-brain show on {peer} to see since when {peer} has)",
                     date(since)
@@ -332,7 +331,7 @@ mod tests {
         }
     }
 
-    /// What a force would give up where a daemon answers the questions about it like this.
+    /// Runs `overruled` against a mock daemon that sends `answers`, one for each request.
     fn overruled_by(target: &str, answers: Vec<Vec<Response>>) -> Result<Vec<String>, u8> {
         let folder = tempfile::tempdir().unwrap();
         let words = ["shimai", "--run-dir", folder.path().to_str().unwrap(), "primary", "--force", target];

@@ -33,7 +33,7 @@ pub enum Devices {
 pub(super) fn perform(common: &Common, command: &Devices) -> anyhow::Result<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(operate(common, &std::path::absolute(&common.run_dir)?, command));
-    // A look at a device that hangs never ends.
+    // Do not wait for blocking tasks: a check of a hung device never returns.
     runtime.shutdown_background();
     let Err(Answer { code, reason, .. }) = done else { return Ok(code::OK) };
     remark!("{}", if reason.is_empty() { "there is no device" } else { &reason });

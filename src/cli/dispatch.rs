@@ -1,4 +1,4 @@
-//! Which part of the program does what was typed.
+//! Parses the command line and dispatches it to the module that implements the command.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -15,16 +15,16 @@ use super::{
     named, overview, saved, simulate, timeline, watching,
 };
 
-/// Exit code: it could not be tried.
+/// Exit code: the command could not be executed.
 const EXIT_EXECUTION: u8 = 20;
 
-/// Exit code: wrong usage. The parser's own would be the one of a configuration that cannot be read.
+/// Exit code: wrong usage. clap's default would collide with the code for an unreadable configuration.
 const EXIT_USAGE: u8 = 1;
 
-/// What was typed; if it asks for help or cannot be understood, that has been said and the exit code is returned.
+/// Parses the command line. On a help request or a usage error, prints the text and returns the exit code.
 ///
 /// # Errors
-/// The exit code: zero for help and the version.
+/// The exit code, which is zero for help and the version.
 pub fn parsed<A: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<A, ExitCode> {
     understood(words).map_err(ExitCode::from)
 }
@@ -33,10 +33,10 @@ pub fn parsed<A: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<A,
 pub(super) fn understood<A: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<A, u8> {
     let words: Vec<OsString> = words.into_iter().collect();
     A::try_parse_from(&words).map_err(|error| {
-        // Only now is it worth translating the help.
+        // Translate the help only when it may be printed.
         let command = overview::with_help(language::spoken(), A::command());
         let error = command.try_get_matches_from(&words).err().unwrap_or(error);
-        // Who asked may be gone; the exit code is told to who started us.
+        // The output may be closed; the exit code still reports the result.
         let _ = error.print();
         usage_exit(&error)
     })
@@ -46,7 +46,7 @@ fn usage_exit(error: &clap::Error) -> u8 {
     if error.use_stderr() { EXIT_USAGE } else { 0 }
 }
 
-/// Does what was typed.
+/// Runs the parsed command and returns its exit code.
 #[must_use]
 pub fn run(arguments: &Arguments) -> ExitCode {
     ExitCode::from(carry_out(arguments))
@@ -64,7 +64,7 @@ pub(super) fn carry_out(arguments: &Arguments) -> u8 {
     }
 }
 
-/// The error and its causes, without those that it has told already.
+/// Formats an error with its causes, omitting those that the message already contains.
 fn sentence(error: &anyhow::Error) -> String {
     let mut sentence = String::new();
     for cause in error.chain().map(ToString::to_string) {
@@ -132,7 +132,7 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         if let [cluster, join, ..] = request.options.words.as_slice()
             && (cluster.as_str(), join.as_str()) == ("cluster", "join")
         {
-            // Whoever lists processes sees what is typed.
+            // Read the token from standard input, because arguments are visible in the process list.
             let mut token = String::new();
             std::io::stdin().read_line(&mut token).context("cannot read the token from standard input")?;
             request.options.words.insert(2, token.trim().to_owned());
@@ -182,7 +182,7 @@ fn is_unreachable(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. }))
 }
 
-/// Whoever read our output has seen enough. Only commands that are there for what they print end by this.
+/// True if the reader of the output has closed the pipe. Only commands that do nothing but print end this way.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<std::io::Error>();
     io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)

@@ -1,11 +1,12 @@
-//! `backup`, `restore` and `checkpoint`: clients of the daemon and of its NBD exports like any other (`docs/guide/backup.md`).
+//! The commands `backup`, `restore` and `checkpoint`. They are ordinary clients of the daemon and its NBD exports
+//! (`docs/guide/backup.md`).
 //!
 //! ```text
 //!   FOLDER/RESOURCE/000001/volume-0.qcow2  ◄── backing file ──  000002/volume-0.qcow2  ◄── …
 //! ```
 //!
-//! Invariants: a backup has its number only when all of its volumes are durable, and only then is the checkpoint of the one before
-//! forgotten; nothing is restored before all that is needed has been read and found whole.
+//! Invariants: a backup gets its number only when all its volumes are durable, and only then is the previous backup's
+//! checkpoint deleted. A restore writes nothing until it has read and verified every file that it needs.
 
 mod pipeline;
 pub mod qcow2;
@@ -130,14 +131,14 @@ fn status(common: &Common, resource: &str) -> Result<ResourceStatus> {
     all.next().with_context(|| format!("{resource} is not up"))
 }
 
-/// The backups of one resource.
+/// The directory that holds the backups of one resource.
 struct Shelf(PathBuf);
 
-/// The files that make up one volume of one backup, the newest first.
+/// The qcow2 backing chain of one volume in one backup, newest file first.
 type Chain = Vec<(PathBuf, Reader<File>)>;
 
 impl Shelf {
-    /// Of the last one; 0 if there is none.
+    /// Returns the number of the latest backup, or 0 if there is none.
     fn last_number(&self) -> Result<u32> {
         Ok(numbers(&self.0, |name| name.parse().ok())?.pop().unwrap_or(0))
     }
@@ -146,9 +147,9 @@ impl Shelf {
         self.0.join(format!("{number:06}"))
     }
 
-    /// Of each volume of a backup, by its number.
+    /// Opens the backing chain of each volume in backup `number`, paired with the volume number.
     fn chains(&self, number: u32) -> Result<Vec<(u16, Chain)>> {
-        // If it stays too low, a file says so.
+        // If the limit stays too low, opening a file reports the error.
         let _ = crate::io::descriptor_limit::raise();
         let folder = self.folder(number);
         let volumes = numbers(&folder, |name| name.strip_prefix("volume-")?.strip_suffix(".qcow2")?.parse().ok())?;
@@ -181,7 +182,7 @@ fn file_name(volume: u16) -> String {
     format!("volume-{volume}.qcow2")
 }
 
-/// What the names in a folder stand for, in order.
+/// Parses the names in a directory with `number`, and returns the results sorted. Skips names that do not parse.
 fn numbers<T: Ord>(folder: &Path, number: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let entries: Vec<_> =
         std::fs::read_dir(folder).and_then(Iterator::collect).with_context(|| folder.display().to_string())?;

@@ -1,4 +1,4 @@
-//! Several requests in flight on one NBD connection, whose answers are taken in the order of asking.
+//! Keeps several requests in flight on one NBD connection, and returns the replies in request order.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,12 +10,12 @@ use crate::cli::nbd::Connection;
 use crate::cli::progress::{Progress, ProgressLine};
 use crate::nbd::client::{Client, ClientEvent};
 
-/// Longer than a failover holds requests up.
+/// The reply timeout. It is longer than a failover delays requests.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 pub(super) struct Pipeline {
     pub(super) connection: Connection,
-    /// Cookies of what is not taken yet.
+    /// The cookies of the requests whose replies have not been taken yet.
     open: std::ops::Range<u64>,
     answers: BTreeMap<u64, Bytes>,
     line: ProgressLine<std::io::Stderr>,
@@ -39,7 +39,7 @@ impl Pipeline {
         self.open.end += 1;
     }
 
-    /// The oldest answer. That any request has failed is an error.
+    /// Waits for the reply to the oldest request. Fails if any request in flight has failed.
     pub(super) fn take(&mut self) -> Result<Bytes> {
         let oldest = self.open.next().expect("something was asked");
         loop {
@@ -56,17 +56,17 @@ impl Pipeline {
         }
     }
 
-    /// Takes answers until only so many are left.
+    /// Takes and discards replies until at most `left` requests are outstanding.
     pub(super) fn drain(&mut self, left: u64) -> Result<()> {
         (left..self.open.end - self.open.start).try_for_each(|_| self.take().map(drop))
     }
 
-    /// Tells people now and then at which byte it is.
+    /// Updates the progress line to byte `at`, at most once a second.
     pub(super) fn show(&mut self, sentence: &str, at: u64) {
         if self.shown.elapsed() > Duration::from_secs(1) {
             self.shown = Instant::now();
             let percent = Some(at as f64 * 100.0 / self.connection.bytes as f64);
-            // Nobody has to look on.
+            // Progress output is optional, so ignore write errors.
             let _ = self.line.show(&Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None });
         }
     }

@@ -1,20 +1,22 @@
-//! Backups are qcow2 images of version 3 (QEMU's `docs/interop/qcow2`), so that `qemu-img` reads them without us.
+//! Reads and writes backups as qcow2 version 3 images (QEMU's `docs/interop/qcow2`), so that `qemu-img` can read them
+//! too.
 //!
 //! ```text
 //!   | header | L1 table | data … | its L2 table | data … | its L2 table | … | refcount blocks | refcount table |
 //! ```
 //!
-//! An extension of the header, which others skip, names the checkpoints and has a CRC-32C of the size and of every cluster with its place.
-//! Only what is written here is read here: no compression, no snapshots, clusters of 64 KiB.
+//! A header extension, which other readers skip, names the checkpoints and holds a CRC-32C over the size and over every
+//! cluster with its position. The reader supports only what the writer produces: 64 KiB clusters, no compression, no
+//! snapshots.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};
 
-/// What an image is stored in units of.
+/// The size of a qcow2 cluster, the image's allocation unit.
 pub const CLUSTER_BYTES: u64 = 1 << CLUSTER_BITS;
-/// Clusters that one L2 table tells of.
+/// The number of clusters that one L2 table maps.
 pub const TABLE_CLUSTERS: u64 = CLUSTER_BYTES / 8;
 
 const CLUSTER_BITS: u32 = 16;
@@ -23,27 +25,27 @@ const HEADER_BYTES: u32 = 104;
 const OUR_EXTENSION: u32 = u32::from_be_bytes(*b"shmi");
 const BACKING_FORMAT_EXTENSION: u32 = 0xe279_2aca;
 const BACKING_NAME_OFFSET: u64 = 512;
-/// Of a table's entry: nothing else refers to that cluster; it reads as zeroes.
+/// Flags of a table entry. `COPIED`: the cluster's refcount is 1. `ZERO`: the cluster reads as zeroes.
 const COPIED: u64 = 1 << 63;
 const ZERO: u64 = 1;
-/// The largest volume there is.
+/// The largest supported volume size.
 const BYTES_MAX: u64 = 1 << 50;
 
-/// What a backup is of.
+/// The header fields that identify the contents of a backup image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Label {
     /// The size of the volume.
     pub bytes: u64,
-    /// The checkpoint that it shows.
+    /// The checkpoint at which the image was taken.
     pub checkpoint: u64,
-    /// That of the backup which has all else.
+    /// The checkpoint of the backup that this incremental one is based on. `None` for a full backup.
     pub parent: Option<u64>,
     /// How many volumes the backup has.
     pub volumes: u64,
 }
 
 impl Label {
-    /// How many L2 tables it may have.
+    /// Returns the number of L2 tables needed to map the whole volume.
     #[must_use]
     pub fn tables(&self) -> u64 {
         self.bytes.div_ceil(TABLE_CLUSTERS * CLUSTER_BYTES)
@@ -54,12 +56,12 @@ impl Label {
     }
 }
 
-/// What an image has of a cluster.
+/// The contents of a cluster that is present in an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cluster {
-    /// Zeroes.
+    /// The cluster reads as zeroes.
     Zero,
-    /// Data, at this byte of the file.
+    /// The cluster's data is at this file offset.
     At(u64),
 }
 
@@ -73,21 +75,21 @@ pub struct Writer<F> {
     file: F,
     label: Label,
     l1: Vec<u64>,
-    /// The L2 table that is being filled, behind its number.
+    /// The index and entries of the L2 table that is being filled.
     l2: Option<(u64, Vec<u64>)>,
-    /// Of the file so far.
+    /// The size of the file so far, in clusters.
     clusters: u64,
     sum: u32,
 }
 
 impl<F: Write + Seek> Writer<F> {
-    /// Into an empty file.
+    /// Creates a writer for `file`, which must be empty.
     pub fn new(file: F, label: Label) -> Self {
         let clusters = 1 + label.tables().div_ceil(TABLE_CLUSTERS);
         Self { file, label, l1: vec![0; label.tables() as usize], l2: None, clusters, sum: label.sum() }
     }
 
-    /// A cluster behind all earlier ones; the volume's last may be short.
+    /// Adds cluster `number` of the volume. Numbers must increase. The volume's last cluster may be short.
     pub fn put(&mut self, number: u64, data: &[u8]) -> io::Result<()> {
         let data = if data.iter().fold(0, |all, byte| all | byte) == 0 { &[] } else { data };
         if data.is_empty() && self.label.parent.is_none() {
@@ -104,7 +106,8 @@ impl<F: Write + Seek> Writer<F> {
         Ok(())
     }
 
-    /// `backing` is the parent's file, seen from this one's folder.
+    /// Writes the remaining tables and the header, and returns the file. `backing` is the parent image's path, relative
+    /// to this image's directory.
     pub fn finish(mut self, backing: Option<&str>) -> io::Result<F> {
         self.end_table()?;
         let (refcounts, refcount_clusters) = self.append_refcounts()?;
@@ -113,7 +116,7 @@ impl<F: Write + Seek> Writer<F> {
         header.put_u32(backing.map_or(0, str::len) as u32);
         header.put_u32(CLUSTER_BITS);
         header.put_u64(self.label.bytes);
-        // Behind 32 bits that say "not encrypted".
+        // The upper 32 bits are the encryption method: 0, not encrypted.
         header.put_u64(self.label.tables());
         header.put_u64(CLUSTER_BYTES);
         header.put_u64(refcounts);
@@ -142,7 +145,8 @@ impl<F: Write + Seek> Writer<F> {
         Ok(())
     }
 
-    /// Every cluster is used once, these too. Where their table is, and its clusters.
+    /// Appends the refcount blocks and table, with a count of 1 for every cluster, including their own. Returns the
+    /// table's offset and its size in clusters.
     fn append_refcounts(&mut self) -> io::Result<(u64, u64)> {
         const COUNTS: u64 = CLUSTER_BYTES / 2;
         let all = |blocks: u64| self.clusters + blocks + blocks.div_ceil(TABLE_CLUSTERS);
@@ -169,7 +173,7 @@ fn encoded(numbers: &[u64]) -> Vec<u8> {
 #[derive(Debug)]
 pub struct Reader<F> {
     file: F,
-    /// What it is of.
+    /// Identifies the contents of the image.
     pub label: Label,
     l1: Vec<u64>,
     sum: u64,
@@ -199,7 +203,7 @@ impl<F: Read + Seek> Reader<F> {
         Ok(Self { file, label, l1, sum: ours.get_u64() })
     }
 
-    /// The clusters that it has in one L2 table, by their numbers in the volume.
+    /// Returns the clusters present in L2 table `table`, each with its cluster number in the volume.
     pub fn clusters(&mut self, table: u64) -> io::Result<Vec<(u64, Cluster)>> {
         let Some(&offset) = self.l1.get(table as usize).filter(|offset| **offset != 0) else { return Ok(Vec::new()) };
         let first = table * TABLE_CLUSTERS;
@@ -209,16 +213,16 @@ impl<F: Read + Seek> Reader<F> {
         Ok((first..).zip(entries).filter(|(_, entry)| *entry != 0).map(cluster).collect())
     }
 
-    /// The data of one of them; nothing of zeroes.
+    /// Reads the data of a cluster. Returns an empty vector for a zero cluster.
     pub fn read(&mut self, number: u64, cluster: Cluster) -> io::Result<Vec<u8>> {
         let Cluster::At(offset) = cluster else { return Ok(Vec::new()) };
         read_at(&mut self.file, offset, CLUSTER_BYTES.min(self.label.bytes - number * CLUSTER_BYTES))
     }
 
-    /// Reads all of it, and fails unless it is what was written.
+    /// Reads the whole image, and fails if a table is damaged or the checksum does not match.
     pub fn verify(&mut self) -> io::Result<()> {
         let (mut sum, mut last) = (self.label.sum(), 0);
-        // Each lies behind the one before, so that a small file does not take long.
+        // Offsets must increase, so that a small damaged file cannot take long to verify.
         let mut follow =
             |offset| if std::mem::replace(&mut last, offset) < offset { Ok(()) } else { damaged("a table is damaged") };
         for (table, offset) in (0..).zip(self.l1.clone()).filter(|(_, offset)| *offset != 0) {

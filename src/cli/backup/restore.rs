@@ -1,4 +1,5 @@
-//! `restore`: each cluster from the newest file of the chain that has it, through the Primary's export, and so to both disks.
+//! The `restore` command. It takes each cluster from the newest image of the chain that has it, and writes it through
+//! the Primary's export, which updates both disks.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::io::date::date;
 use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
 
-/// In flight.
+/// The maximum number of writes in flight.
 const WRITES: u64 = 32;
 
 pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> {
@@ -51,7 +52,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         tell!("{backup} is intact");
         return Ok(0);
     }
-    // Asked again: that may have taken hours.
+    // Check the exports again, because the verification may have taken hours.
     for (uri, (volume, chain)) in exports(common, name, &chains)?.iter().zip(&mut chains) {
         let written =
             Connection::open(&uri.parse()?).and_then(|connection| write(&mut Pipeline::new(connection), chain));
@@ -70,7 +71,8 @@ fn report_to_timeline(common: &Common, name: &str, outcome: &str, detail: &str) 
     let _ = super::ask(common, to_manager([RESTORE_NOTE, name, outcome, detail]));
 }
 
-/// Where each volume is written, if all of them can be.
+/// Returns the NBD URI of each volume. Fails unless this node is Primary and the volumes match the backup, are unused
+/// and are large enough.
 fn exports(common: &Common, name: &str, chains: &[(u16, Chain)]) -> Result<Vec<String>> {
     let status = status(common, name)?;
     ensure!(status.role == Role::Primary, "{name} is {} on this node; restore it on the Primary", status.role);
@@ -98,7 +100,7 @@ fn write(pipeline: &mut Pipeline, chain: &mut Chain) -> Result<()> {
         }
         for (&number, &(file, cluster)) in newest.range(..label.bytes.div_ceil(CLUSTER_BYTES)) {
             let (at, mut data) = (number * CLUSTER_BYTES, chain[file].1.read(number, cluster)?);
-            // The volume may have been larger then.
+            // The volume may have been larger when an older image of the chain was taken.
             data.truncate(CLUSTER_BYTES.min(label.bytes - at) as usize);
             if !data.is_empty() {
                 zero(pipeline, done, at)?;
@@ -114,7 +116,7 @@ fn write(pipeline: &mut Pipeline, chain: &mut Chain) -> Result<()> {
     pipeline.drain(0)
 }
 
-/// What no file has data for; and makes room for the next write.
+/// Zeroes a range that no image has data for, then waits until there is room for the next write.
 fn zero(pipeline: &mut Pipeline, from: u64, to: u64) -> Result<()> {
     if from < to {
         pipeline.ask(|client, cookie, out| client.zeroes(cookie, from, (to - from) as u32, true, false, out));

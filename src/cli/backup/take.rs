@@ -1,4 +1,5 @@
-//! `backup`: a checkpoint, and from its images what the last backup lacks.
+//! The `backup` command. It creates a checkpoint and copies from its exports the data that changed since the last
+//! backup.
 
 use std::fs::{self, DirBuilder, File};
 use std::ops::Range;
@@ -19,10 +20,10 @@ use crate::model::ids::CheckpointId;
 use crate::model::state::{DiskState, Role};
 use crate::nbd::client::{ClientError, extents};
 
-/// One read, and how many are in flight: the daemon reads while the last one is written here.
+/// The size of one read. `READS` of them are in flight, so that the daemon reads while this process writes.
 const READ_BYTES: u64 = 16 * CLUSTER_BYTES;
 const READS: usize = 4;
-/// What is asked about at once.
+/// The range that one block status request covers.
 const QUERY_BYTES: u64 = 1 << 31;
 
 pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
@@ -45,7 +46,7 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     if let Some(killed) =
         fs::read_to_string(&begun).ok().filter(|name| last.is_some() && CheckpointId::parse(name) != last)
     {
-        // It may be gone.
+        // The checkpoint may already have been deleted.
         let _ = ask(common, Checkpoint::Forget(named(killed)).request());
     }
     let create = Checkpoint::Create { resource: resource(), since: parent.map(|id| id.to_string()), json: true };
@@ -58,7 +59,7 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     });
     let useless = if written.is_ok() { last.map(|id| id.to_string()) } else { Some(made.name.clone()) };
     for wish in [Checkpoint::Release(named(made.name))].into_iter().chain(useless.map(named).map(Checkpoint::Forget)) {
-        // Images end by themselves, and the oldest checkpoints make room.
+        // Ignore errors: the exports time out, and the oldest checkpoints are dropped to make room.
         let _ = ask(common, wish.request());
     }
     let kind = if parent.is_some() { "incremental" } else { "full" };
@@ -77,7 +78,8 @@ fn why_images_ended(status: &ResourceStatus, made: &CheckpointStatus) -> Option<
     }
 }
 
-/// Why the peer should do it. Of two connected nodes with a good disk between them, exactly one finds no reason.
+/// Returns the reason why the peer should take the backup instead, if there is one. If two nodes are connected and at
+/// least one is UpToDate, exactly one of them gets `None`.
 fn better_place(status: &ResourceStatus) -> Option<String> {
     let peer = status.peers.first()?;
     let is_good_there = peer.is_connected() && peer.volumes.iter().all(|it| it.peer_disk == DiskState::UpToDate);
@@ -101,7 +103,7 @@ fn checkpoints(common: &Common, wish: &Checkpoint) -> Result<Vec<CheckpointStatu
     Ok(serde_json::from_str(&ask(common, wish.request())?.into_iter().filter_map(text).collect::<String>())?)
 }
 
-/// That of a backup which the next one can build on.
+/// Returns the checkpoint of backup `number`. Fails if an incremental backup cannot be based on it.
 fn last_checkpoint(common: &Common, status: &ResourceStatus, shelf: &Shelf, number: u32) -> Result<CheckpointId> {
     let chains = shelf.chains(number)?;
     ensure!(
@@ -117,7 +119,7 @@ fn last_checkpoint(common: &Common, status: &ResourceStatus, shelf: &Shelf, numb
     Ok(id)
 }
 
-/// All volumes or nothing; the bytes that were read.
+/// Writes backup `number` atomically, with all volumes or none. Returns the number of bytes read.
 fn write(
     status: &ResourceStatus,
     made: &CheckpointStatus,
@@ -132,7 +134,7 @@ fn write(
     let checkpoint = CheckpointId::parse(&made.name).context("the checkpoint has an invalid name")?.0;
     let context = parent.map_or("base:allocation".into(), |id| format!("qemu:dirty-bitmap:{id}"));
     let partial = shelf.0.join("partial");
-    // Left by one that was killed.
+    // Remove the remains of a backup that was killed.
     let _ = fs::remove_dir_all(&partial);
     fs::create_dir(&partial).with_context(|| partial.display().to_string())?;
     let write_volume = |(volume, uri): (u16, &String)| {
@@ -146,7 +148,7 @@ fn write(
         let path = partial.join(file_name(volume));
         let name = || path.display().to_string();
         let mut writer = Writer::new(File::create_new(&path).with_context(name)?, label);
-        // Changed, or not known to be zeroes.
+        // An incremental backup copies dirty extents. A full one copies extents not known to be zero.
         let is_wanted = |flags| if parent.is_some() { flags & 1 != 0 } else { flags & 2 == 0 };
         let bytes = copy(&mut pipeline, &mut writer, is_wanted).with_context(name)?;
         let backing =

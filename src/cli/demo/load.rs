@@ -1,7 +1,7 @@
-//! A load whose every block can be checked: it says which run, which block and which version it is.
+//! A verifiable write load: each block contains the run's seed, its block number and its version.
 //!
-//! At most one write to a block is in flight. An acknowledged version must be there afterwards, on whatever node; a version
-//! that was in flight when the server died may be there or not, but both nodes must agree about it.
+//! At most one write per block is in flight. An acknowledged version must be readable afterwards on either node. A
+//! version that was in flight when the server died may or may not be present, but both nodes must agree.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -16,50 +16,50 @@ use crate::cli::nbd::Connection;
 use crate::io::random::random_u64;
 use crate::nbd::client::ClientEvent;
 
-/// What is written at once.
+/// The size of one write.
 pub(super) const BLOCK_BYTES: u64 = 4096;
-/// Blocks that are written, again and again: 64 MiB.
+/// The number of blocks that the load overwrites repeatedly: 64 MiB in total.
 const BLOCKS: u64 = 16 << 10;
-/// What all of them take.
+/// The total size of those blocks.
 pub(super) const WRITTEN_BYTES: u64 = BLOCKS * BLOCK_BYTES;
 const DEPTH: usize = 16;
 const FLUSH_EVERY: u64 = 256;
 const FUA_EVERY: u64 = 64;
 const PATIENCE: Duration = Duration::from_millis(20);
-/// How long the last answers may take.
+/// The timeout for outstanding replies after the load is stopped.
 const LAST_ANSWERS: Duration = Duration::from_secs(30);
-/// What a load at work is told.
+/// Command for the load thread: keep writing.
 const GO: u8 = 0;
-/// Answers are waited for, nothing new is sent.
+/// Command for the load thread: send nothing more, and wait for the outstanding replies.
 const STOP: u8 = 1;
-/// Nothing is waited for.
+/// Command for the load thread: return without waiting for replies.
 const ABANDON: u8 = 2;
-/// Cookies of flushes: no block has such a number.
+/// The cookie bit that marks a flush. No block number has it.
 const FLUSH: u64 = 1 << 63;
 
-/// What is known of one block.
+/// The expected state of one block.
 #[derive(Clone, Copy, Debug, Default)]
 struct Block {
-    /// The last version given out.
+    /// The last version that was submitted.
     version: u64,
     /// The last version that was acknowledged; 0: never written.
     acknowledged: u64,
-    /// In flight when the server went away.
+    /// The version that was in flight when the server died.
     uncertain: Option<u64>,
 }
 
-/// What the blocks should hold.
+/// The load generator, with the expected contents of every block.
 #[derive(Debug)]
 pub(super) struct Load {
     seed: u64,
     random: Random,
     blocks: Vec<Block>,
     acknowledged: u64,
-    /// Since the load was last started.
+    /// The time of the first acknowledgement since the load was last started.
     first: Arc<OnceLock<Instant>>,
 }
 
-/// A load at work.
+/// A handle to the thread that runs a load.
 pub(super) struct Running {
     order: Arc<AtomicU8>,
     first: Arc<OnceLock<Instant>>,
@@ -72,19 +72,19 @@ impl Running {
         self.first.get().copied()
     }
 
-    /// Whether it works no more although nobody has told it to stop.
+    /// True if the load thread has exited without being asked to stop.
     pub(super) fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// The server has been killed: what it has not answered by now stays unanswered.
+    /// Ends the load without waiting for outstanding replies. Use it after killing the server.
     pub(super) fn abandon(self) -> anyhow::Result<Load> {
         self.order.store(ABANDON, Ordering::Relaxed);
         let (load, _) = self.thread.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))?;
         Ok(load)
     }
 
-    /// Ends the load in order.
+    /// Ends the load after the outstanding replies have arrived.
     pub(super) fn stop(self) -> anyhow::Result<Load> {
         self.order.store(STOP, Ordering::Relaxed);
         let (load, result) = self.thread.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))?;
@@ -93,12 +93,12 @@ impl Running {
     }
 }
 
-/// What reading back has shown.
+/// The result of reading the written blocks back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict {
-    /// How many blocks were looked at.
+    /// The number of blocks read.
     pub(super) blocks: u64,
-    /// How many do not hold what was acknowledged.
+    /// The number of blocks that do not hold the acknowledged data.
     pub(super) wrong: u64,
 }
 
@@ -118,12 +118,12 @@ impl Load {
         self.acknowledged
     }
 
-    /// Blocks of which nobody knows whether their last write arrived.
+    /// Returns the number of blocks whose last write was in flight when the server died.
     pub(super) fn uncertain(&self) -> usize {
         self.blocks.iter().filter(|block| block.uncertain.is_some()).count()
     }
 
-    /// Goes to work.
+    /// Starts writing to `connection` in a new thread.
     pub(super) fn start(mut self, mut connection: Connection) -> Running {
         let order = Arc::new(AtomicU8::new(GO));
         let theirs = Arc::clone(&order);
@@ -136,7 +136,7 @@ impl Load {
         Running { order, first, thread }
     }
 
-    /// Works until told to stop or the server goes away; then what was in flight is uncertain.
+    /// Writes until asked to stop or the connection fails, then marks the writes still in flight as uncertain.
     fn work(&mut self, connection: &mut Connection, order: &AtomicU8) -> anyhow::Result<()> {
         let mut in_flight = BTreeMap::new();
         let result = self.pump(connection, order, &mut in_flight);
@@ -241,7 +241,8 @@ impl Load {
         }
     }
 
-    /// Whether a block holds what it must. What was uncertain is settled by the first look at it.
+    /// True if `bytes` are valid contents for `block`. The first read decides whether an uncertain write took effect,
+    /// and later reads must agree.
     fn judge(&mut self, block: u64, bytes: &[u8]) -> bool {
         let seed = self.seed;
         let Some(state) = self.blocks.get_mut(block as usize) else { return false };
@@ -259,7 +260,7 @@ impl Load {
     }
 }
 
-/// The contents of a block: its identity, and noise that follows from it.
+/// Generates a block's contents: the seed, block number and version, then pseudo-random data derived from them.
 fn stamp(seed: u64, block: u64, version: u64) -> Vec<u8> {
     let mut random = Random::new(seed ^ block.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ version.rotate_left(32));
     let identity = [seed, block, version];

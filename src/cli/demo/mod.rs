@@ -1,11 +1,11 @@
-//! `shimai demo`: what shimai is for, in ten seconds, on one machine and with nothing but these programs.
+//! `shimai demo`: shows a failover in ten seconds, on one machine and with no other software.
 //!
-//! Two daemons are two nodes, sparse files are their disks, loopback is the link. A load writes blocks that say who they
-//! are; its node's daemon is killed while it writes; the other node takes over; the first returns and is resynchronised;
-//! and in the end every block whose write was acknowledged is read back from both.
+//! Two daemons act as the nodes, with sparse files as disks and loopback as the link. A load writes self-identifying
+//! blocks, and the Primary's daemon is killed meanwhile. The other node takes over, and the first restarts and resyncs.
+//! Finally, every acknowledged block is read back from both nodes.
 //!
-//! Not here: blocks and their check (`load`), processes and commands (`pair`), one node's files and daemon (`node`), what is cleared
-//! up (`remains`), how it is told (`timeline`), a whole cluster (`cluster`).
+//! See `load` for the blocks and their verification, `pair` for processes and commands, `node` for one node's files and
+//! daemon, `remains` for cleanup, `timeline` for output and `cluster` for `--cluster`.
 
 mod cluster;
 mod load;
@@ -30,7 +30,7 @@ use crate::control::Verb;
 
 /// How long a takeover may take before the demonstration has failed.
 const TAKEOVER_PATIENCE: Duration = Duration::from_secs(30);
-/// Exit code: the promise was broken.
+/// Exit code: an acknowledged write was lost.
 const EXIT_LOST: u8 = 42;
 
 /// Runs the demonstration.
@@ -61,14 +61,14 @@ pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
     }
 }
 
-/// The daemons end; what they have written stays to be looked at.
+/// Kills the daemons, keeps their files for inspection, and adds the directory to `error`.
 fn ended_early(pair: &mut Pair, error: anyhow::Error) -> anyhow::Error {
     pair.preserve();
     let folder = pair.folder().display();
     error.context(format!("the demo ended early; its files and logs are in {folder}"))
 }
 
-/// What is left to be judged.
+/// The demo's results: the failover time, the number of acknowledged writes and each node's verification.
 struct Story {
     gap: Duration,
     acknowledged: u64,
@@ -111,7 +111,7 @@ fn play(pair: &mut Pair, timeline: &mut Timeline, seconds: Duration) -> anyhow::
     Ok(Story { gap, acknowledged: load.acknowledged(), verdicts })
 }
 
-/// Lets the load work for a while. One that ends by itself has an error to tell.
+/// Lets the load run for `seconds`. Fails if it stopped by itself.
 fn work(running: load::Running, seconds: Duration) -> anyhow::Result<load::Running> {
     pause(seconds);
     if running.is_finished() {
@@ -135,7 +135,7 @@ fn first_write(mut running: load::Running) -> anyhow::Result<(load::Running, Ins
     }
 }
 
-/// Two nodes that are connected, in sync, with alice Primary.
+/// Starts both nodes, connects them, marks them in sync and promotes alice.
 fn set_up(pair: &mut Pair, timeline: &mut Timeline) -> anyhow::Result<()> {
     pair.create_metadata()?;
     timeline.say("disks", &format!("two sparse files of {} MiB in {}", Pair::DISK_MIB, pair.folder().display()));
@@ -153,7 +153,7 @@ fn set_up(pair: &mut Pair, timeline: &mut Timeline) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Bob is promoted as soon as the rules allow it, and the load goes on there.
+/// Promotes bob as soon as that is allowed, and restarts the load there. Also returns how long the promotion took.
 fn take_over(pair: &Pair, load: Load, timeline: &mut Timeline) -> anyhow::Result<(load::Running, Duration)> {
     let begun = Instant::now();
     loop {
@@ -169,7 +169,7 @@ fn take_over(pair: &Pair, load: Load, timeline: &mut Timeline) -> anyhow::Result
     Ok((running, promoted))
 }
 
-/// Alice gets what it missed, while the load goes on.
+/// Waits for alice to resync while the load continues, and describes the amount copied.
 fn resynchronise(pair: &Pair, timeline: &mut Timeline) -> anyhow::Result<String> {
     let begun = Instant::now();
     pair.ask(ALICE, Verb::WaitConnect)?;
@@ -180,7 +180,7 @@ fn resynchronise(pair: &Pair, timeline: &mut Timeline) -> anyhow::Result<String>
     Ok(format!("{} MiB were resynced to alice", received / 1024))
 }
 
-/// Reads everything back from bob, then, after changing places, from alice.
+/// Verifies all written blocks on bob, then switches roles and verifies them on alice.
 fn check_both(pair: &Pair, load: &mut Load, timeline: &mut Timeline) -> anyhow::Result<Vec<(NodeName, Verdict)>> {
     let mut verdicts = Vec::new();
     for node in [BOB, ALICE] {
@@ -209,13 +209,13 @@ fn check_both(pair: &Pair, load: &mut Load, timeline: &mut Timeline) -> anyhow::
     Ok(verdicts)
 }
 
-/// Lets time pass: for the load to work, or before asking again.
+/// Sleeps, to let the load run or before a retry.
 #[expect(clippy::disallowed_methods, reason = "a demonstration lasts as long as it was asked to")]
 fn pause(duration: Duration) {
     std::thread::sleep(duration);
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats `1234567` as `1,234,567`.
 fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut shown = String::new();

@@ -1,4 +1,4 @@
-//! One node of a demonstration: a folder for its daemon's sockets, a sparse file for its disk, its part of the configuration.
+//! One node of a demo: its run directory, a sparse file as its disk, its configuration section and its daemon.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -17,15 +17,15 @@ use crate::io::backend;
 use crate::io::block_file::{BlockFile, Create, Mode};
 use crate::metadata::layout::{Format, Placement};
 
-/// The resource.
+/// The name of the demo's resource.
 pub(super) const RESOURCE: &str = "data";
 /// How long a daemon may take to answer after its start.
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Where a node's things are.
+/// A demo node, identified by its name and the directory that holds its files.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Node<'a> {
-    /// Of the whole demonstration.
+    /// The directory of the whole demo.
     pub(super) folder: &'a Path,
     pub(super) name: &'a str,
 }
@@ -43,12 +43,12 @@ impl Node<'_> {
         self.folder.join(format!("{}.disk", self.name))
     }
 
-    /// Makes its folder.
+    /// Creates the node's run directory.
     pub(super) fn make_folder(&self) -> anyhow::Result<()> {
         std::fs::create_dir_all(self.run_dir()).context("cannot create a directory for the demo")
     }
 
-    /// Makes its disk, which takes no room before something is written.
+    /// Creates the node's disk as a sparse file.
     pub(super) fn make_disk(&self, bytes: u64) -> anyhow::Result<()> {
         BlockFile::open(self.disk(), Mode { create: Create::New { bytes }, ..Mode::default() })?;
         Ok(())
@@ -60,7 +60,7 @@ impl Node<'_> {
         Ok(())
     }
 
-    /// What stands about it in the configuration.
+    /// Returns the node's `on` section for the configuration.
     fn host(&self, id: usize, address: &str) -> String {
         format!(
             "    on {} {{\n        node-id {id};\n        address {address};\n        volume 0 {{\n            device minor 0;\n            \
@@ -70,7 +70,7 @@ impl Node<'_> {
         )
     }
 
-    /// Starts its daemon. One that `follows` ends when the calling thread does.
+    /// Starts the node's daemon. If `follows` is set, the daemon exits when the calling thread does.
     pub(super) fn spawn(
         &self,
         nbd_listen: &str,
@@ -92,7 +92,8 @@ impl Node<'_> {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        // An interrupt is ours to hear. Whose end we do not live to see ends by itself, unless it shall outlive us.
+        // A separate process group makes Ctrl-C reach only the demo. With `--parent`, the daemon exits by itself if the
+        // demo dies first.
         command.process_group(0);
         if follows {
             command.args(["--parent", &std::process::id().to_string()]);
@@ -100,7 +101,7 @@ impl Node<'_> {
         command.spawn().context("cannot start a daemon")
     }
 
-    /// Waits until its daemon answers.
+    /// Waits until the node's daemon replies to a request.
     pub(super) fn wait(&self) -> anyhow::Result<()> {
         let begun = Instant::now();
         loop {
@@ -114,19 +115,19 @@ impl Node<'_> {
         }
     }
 
-    /// The lines of an answer; a refusal is an error.
+    /// Sends a request to the node's daemon and returns the responses. A refusal is an error.
     pub(super) fn request(&self, request: Request, patience: Duration) -> anyhow::Result<Vec<Response>> {
         let verb = request.verb;
         answered(&self.socket(), request, patience).with_context(|| format!("{} {verb}", self.name))
     }
 }
 
-/// The file with the configuration of all nodes.
+/// Returns the path of the configuration file that all nodes share.
 pub(super) fn configuration(folder: &Path) -> PathBuf {
     folder.join("demo.res")
 }
 
-/// Writes it for two nodes with their addresses.
+/// Writes the configuration file for two nodes and their addresses.
 pub(super) fn write_configuration(folder: &Path, hosts: [(Node<'_>, String); 2]) -> anyhow::Result<()> {
     let hosts = hosts.iter().enumerate().map(|(id, (node, address))| node.host(id, address));
     let text = format!(
@@ -138,7 +139,7 @@ pub(super) fn write_configuration(folder: &Path, hosts: [(Node<'_>, String); 2])
     std::fs::write(configuration(folder), text).context("cannot write the configuration")
 }
 
-/// `shimaid` beside this program, or this program itself, which can be one.
+/// Returns the command that starts a daemon: `shimaid` next to this program, or else this program with `daemon`.
 fn daemon_command() -> anyhow::Result<Command> {
     let me = std::env::current_exe().context("cannot find this program")?;
     let sister = me.with_file_name("shimaid");
@@ -150,7 +151,8 @@ fn daemon_command() -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// An old daemon left beside a new program would tell another story.
+/// True unless `sister` is over ten minutes older than `me`. A stale `shimaid` could behave differently from this
+/// build.
 fn is_of_one_build(me: &Path, sister: &Path) -> bool {
     const APART_MAX: Duration = Duration::from_secs(600);
     let modified = |path: &Path| path.metadata().and_then(|status| status.modified()).ok();

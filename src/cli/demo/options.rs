@@ -20,7 +20,7 @@ pub struct Demo {
     /// Add a deliberate flaw to the cluster, to show that the drill finds it
     #[arg(long, requires = "cluster")]
     pub flaw: Option<Flaw>,
-    /// How the drill is done and told.
+    /// The options for running and reporting the drill.
     #[command(flatten)]
     pub manner: Manner,
 }

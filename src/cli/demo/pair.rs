@@ -1,4 +1,4 @@
-//! Two nodes on one machine: their files, their daemons, and the commands that a person would type.
+//! Two nodes on one machine: their files, their daemons and the admin commands that the demo sends.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -20,20 +20,20 @@ use crate::io::random::random_u64;
 
 /// How long a command may take.
 const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
-/// How long a daemon may take to end.
+/// How long a daemon may take to exit.
 const END_PATIENCE: Duration = Duration::from_secs(90);
 
-/// One of the two.
+/// The name of one of the two demo nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeName(pub(super) &'static str);
 
 pub(super) const ALICE: NodeName = NodeName("alice");
 pub(super) const BOB: NodeName = NodeName("bob");
 
-/// What a demonstration writes at most: the blocks of the load on both disks, metadata, logs.
+/// The most disk space that a demo uses: the load's blocks on both disks, metadata and logs.
 const ROOM_BYTES: u64 = 2 * WRITTEN_BYTES + (16 << 20);
 
-/// The two nodes.
+/// The two nodes of the demo, with their files and daemons.
 pub(super) struct Pair {
     folder: PathBuf,
     nbd_ports: [u16; 2],
@@ -45,7 +45,7 @@ impl Pair {
     /// Size of each disk.
     pub(super) const DISK_MIB: u64 = 256;
 
-    /// Makes the folder, the disks and the configuration.
+    /// Creates the directory, the disks and the configuration.
     pub(super) fn new(is_kept: bool) -> anyhow::Result<Self> {
         let name = format!("shimai-demo-{:08x}", random_u64().context("cannot get random bytes")? as u32);
         let folder = std::env::temp_dir().join(name);
@@ -65,7 +65,7 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Where everything is.
+    /// Returns the directory that holds all files of the demo.
     pub(super) fn folder(&self) -> &Path {
         &self.folder
     }
@@ -89,14 +89,14 @@ impl Pair {
     /// Starts a node's daemon and waits until it answers.
     pub(super) fn start(&mut self, node: NodeName) -> anyhow::Result<()> {
         let listen = format!("127.0.0.1:{}", self.nbd_port(node));
-        // Under the lock, so that an interrupt finds what was started.
+        // Spawn under the lock, so that the interrupt handler sees the new process.
         let mut things = self.remains.lock();
         things.processes[index(node)] = Some(self.place(node).spawn(&listen, &[], !self.is_kept)?);
         drop(things);
         self.place(node).wait()
     }
 
-    /// `alice (process 12), bob (process 13)`.
+    /// Lists the daemons' process IDs, as in `alice (process 12), bob (process 13)`.
     pub(super) fn processes(&self) -> String {
         let shown = |node: NodeName| {
             let process = self.remains.lock().processes[index(node)].as_ref().map_or(0, Child::id);
@@ -105,33 +105,33 @@ impl Pair {
         format!("{}, {}", shown(ALICE), shown(BOB))
     }
 
-    /// SIGKILL: no goodbye, nothing written. What the kernel has in hand for the process it still finishes; that may
-    /// take a while, and is not waited for.
+    /// Kills a node's daemon with SIGKILL. Does not wait for it, because the kernel may take a while to finish its
+    /// pending I/O.
     pub(super) fn kill(&mut self, node: NodeName) -> anyhow::Result<()> {
         let mut things = self.remains.lock();
         let process = things.processes[index(node)].as_mut().context("the daemon is not running")?;
         process.kill().context("cannot kill the daemon")
     }
 
-    /// Waits until nothing is left of a killed daemon.
+    /// Waits until a killed daemon has exited, and reaps it.
     pub(super) fn bury(&mut self, node: NodeName) -> anyhow::Result<()> {
         let process = self.remains.lock().processes[index(node)].take();
         process.map_or(Ok(()), |mut process| Ok(process.wait().map(|_| ())?))
     }
 
-    /// Has a node carry out a verb on the resource.
+    /// Runs an admin command for the demo resource on a node.
     pub(super) fn ask(&self, node: NodeName, verb: Verb) -> anyhow::Result<()> {
         self.request(node, Request::new(verb, Some(RESOURCE)), COMMAND_PATIENCE).map(|_| ())
     }
 
-    /// Two blank disks hold the same.
+    /// Declares the two blank disks identical, which skips the initial resync.
     pub(super) fn declare_equal(&self, node: NodeName) -> anyhow::Result<()> {
         let mut request = Request::new(Verb::NewCurrentUuid, Some(RESOURCE));
         request.options.clear_bitmap = true;
         self.request(node, request, COMMAND_PATIENCE).map(|_| ())
     }
 
-    /// Secondary, once the last client's departure has been noticed.
+    /// Demotes a node. Retries for up to 5 s, until the daemon has noticed that its last client disconnected.
     pub(super) fn demote(&self, node: NodeName) -> anyhow::Result<()> {
         let begun = Instant::now();
         loop {
@@ -158,27 +158,27 @@ impl Pair {
         found.context("the daemon returned no status")
     }
 
-    /// The lines of an answer; a refusal is an error.
+    /// Sends a request to a node's daemon and returns the responses. A refusal is an error.
     fn request(&self, node: NodeName, request: Request, patience: Duration) -> anyhow::Result<Vec<Response>> {
         self.place(node).request(request, patience)
     }
 
-    /// Where the node serves the volume, for us.
+    /// Returns the address of the node's NBD export.
     pub(super) fn nbd(&self, node: NodeName) -> Address {
         Address { place: Place::Tcp("127.0.0.1".into(), self.nbd_port(node)), export: RESOURCE.into() }
     }
 
-    /// And for people.
+    /// Returns the node's NBD export as a URI, for display.
     pub(super) fn uri(&self, node: NodeName) -> String {
         format!("nbd://127.0.0.1:{}/{RESOURCE}", self.nbd_port(node))
     }
 
-    /// Ends both daemons and removes the files.
+    /// Shuts both daemons down. The files are removed on drop.
     pub(super) fn end(&mut self) -> anyhow::Result<()> {
         for node in [BOB, ALICE] {
             match self.request(node, Request::new(Verb::Shutdown, None), END_PATIENCE) {
                 Ok(_) => {}
-                // It may end faster than it answers.
+                // The daemon may exit before its reply arrives.
                 Err(error) if matches!(error.downcast_ref(), Some(ClientError::Broken { .. })) => {}
                 Err(error) => return Err(error.context(format!("{}'s daemon does not exit", node.0))),
             }
@@ -205,14 +205,14 @@ impl Pair {
         bail!("{}'s daemon did not exit within {} s", node.0, END_PATIENCE.as_secs())
     }
 
-    /// Files and logs stay where they are; the daemons end.
+    /// Kills the daemons but keeps the files and logs.
     pub(super) fn preserve(&mut self) {
         let mut things = self.remains.lock();
         things.kill();
         things.leave();
     }
 
-    /// Says how to play with what stays.
+    /// Leaves the daemons running and the files in place, and prints commands for using and stopping them.
     pub(super) fn keep(&mut self) {
         self.remains.lock().leave();
         let shimai = std::env::current_exe().unwrap_or_else(|_| "shimai".into());
@@ -246,7 +246,7 @@ fn index(node: NodeName) -> usize {
     usize::from(node == BOB)
 }
 
-/// Refuses to begin what would end in the middle, for want of room.
+/// Fails if `folder` has too little free space for the demo.
 pub(super) fn check_room(folder: &Path) -> anyhow::Result<()> {
     let found = statvfs(folder).with_context(|| format!("cannot check the free space in {}", folder.display()))?;
     let free = found.blocks_available().saturating_mul(found.fragment_size());
@@ -265,7 +265,7 @@ fn enough_room(folder: &Path, free: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Four ports that nobody uses now. All are held until all are known, so they differ.
+/// Returns four unused ports. Each stays bound until all are chosen, so they differ.
 fn free_ports() -> anyhow::Result<[u16; 4]> {
     let mut ports = [0; 4];
     let mut held = Vec::new();

@@ -1,8 +1,7 @@
-//! What a demonstration would leave behind: daemons and a folder. However it ends, it leaves nothing that it does not
-//! name.
+//! Cleanup of a demo's daemons and directory. However the demo ends, it removes them or reports what it left.
 //!
-//! An interrupt is waited for by a thread of its own, so that it is heard while a command or the load is waited for. That
-//! thread takes the lock and never gives it back: nothing is started any more while it clears up.
+//! A dedicated thread waits for signals, so that an interrupt is handled while the demo blocks on a command or the
+//! load. That thread never releases the lock, so nothing new starts during cleanup.
 
 use std::path::PathBuf;
 use std::process::Child;
@@ -12,28 +11,28 @@ use nix::sys::signal::{SigSet, Signal};
 
 use crate::io::cgroup::Cgroup;
 
-/// Interrupts that a person, a shell or an init system sends.
+/// The signals that a user, a shell or an init system sends to stop a program.
 const INTERRUPTS: [Signal; 3] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
-/// By what a shell tells that a signal ended a program.
+/// By shell convention, a program ended by a signal exits with this plus the signal number.
 const EXIT_SIGNAL: i32 = 128;
 
-/// Shared by who plays and who waits for an interrupt.
+/// The cleanup state, shared by the demo and the signal thread.
 #[derive(Clone, Debug)]
 pub(super) struct Remains(Arc<Mutex<Things>>);
 
-/// What is there.
+/// The processes and files to clean up.
 #[derive(Debug)]
 pub(super) struct Things {
-    /// The daemons, as far as they run; a cluster has three.
+    /// The running daemons. A cluster has three.
     pub(super) processes: [Option<Child>; 3],
-    /// Of daemons that start services.
+    /// The run directories of daemons that start services, whose cgroups must be cleared.
     pub(super) run_dirs: Vec<PathBuf>,
-    /// All files, unless they are to stay.
+    /// The demo's directory, or `None` if it is to be kept.
     folder: Option<PathBuf>,
 }
 
 impl Remains {
-    /// Of a demonstration whose files will be in that folder.
+    /// Creates the cleanup state for a demo whose files will be in `folder`.
     pub(super) fn new(folder: PathBuf) -> Self {
         Self(Arc::new(Mutex::new(Things { processes: Default::default(), run_dirs: Vec::new(), folder: Some(folder) })))
     }
@@ -42,8 +41,8 @@ impl Remains {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on an interrupt clears up and ends the program. Programs started later inherit that they do not hear any;
-    /// a daemon undoes that.
+    /// Starts a thread that cleans up and exits on an interrupt. Programs started later inherit the blocked signals;
+    /// the daemon unblocks them.
     pub(super) fn clear_when_interrupted(&self) {
         let signals: SigSet = INTERRUPTS.into_iter().collect();
         if signals.thread_block().is_err() {
@@ -60,7 +59,7 @@ impl Remains {
 }
 
 impl Things {
-    /// Ends the daemons.
+    /// Kills the daemons and waits for them.
     pub(super) fn kill(&mut self) {
         for mut process in self.processes.iter_mut().filter_map(Option::take) {
             let _ = process.kill();
@@ -68,7 +67,7 @@ impl Things {
         }
     }
 
-    /// Ends the daemons and removes the files; what became of them.
+    /// Kills the daemons and removes the files. Returns a message that describes the result.
     pub(super) fn clear(&mut self) -> String {
         self.kill();
         self.run_dirs.drain(..).for_each(|run_dir| Cgroup::clear_all_of(&run_dir));
@@ -83,11 +82,11 @@ impl Things {
         }
     }
 
-    /// The files stay, and so do the daemons that still run.
+    /// Cancels the cleanup, so that the files and any running daemons stay.
     pub(super) fn leave(&mut self) {
         self.folder = None;
         self.run_dirs.clear();
-        // Dropping a child's handle leaves the child alone.
+        // Dropping a `Child` does not kill the process.
         self.processes = Default::default();
     }
 }

@@ -1,4 +1,4 @@
-//! The story as it is told: when, who, what.
+//! The demo's output: one line per event, with the time, the subject and the message.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ const GREEN: &str = "32";
 const BOLD: &str = "1";
 const PLAIN: &str = "0";
 
-/// The clock of the story.
+/// Prints the demo's events with the time since its start.
 pub(super) struct Timeline {
     begun: Instant,
     is_terminal: bool,
@@ -26,17 +26,17 @@ impl Timeline {
         timeline
     }
 
-    /// Something happened.
+    /// Prints a neutral event.
     pub(super) fn say(&mut self, who: &str, what: &str) {
         self.line(PLAIN, who, what);
     }
 
-    /// Something good happened.
+    /// Prints a success, in green on a terminal.
     pub(super) fn good(&mut self, who: &str, what: &str) {
         self.line(GREEN, who, what);
     }
 
-    /// Something bad happened.
+    /// Prints a failure, in red on a terminal.
     pub(super) fn bad(&mut self, who: &str, what: &str) {
         self.line(RED, who, what);
     }
@@ -50,7 +50,7 @@ impl Timeline {
         if self.is_terminal && colour != PLAIN { format!("\x1b[{colour}m{text}\x1b[0m") } else { text.to_owned() }
     }
 
-    /// The end of the story; true if it is a good one.
+    /// Prints the final summary. Returns true if no acknowledged write was lost.
     pub(super) fn verdict(&self, gap: Duration, acknowledged: u64, verdicts: &[(NodeName, Verdict)]) -> bool {
         let wrong: u64 = verdicts.iter().map(|(_, verdict)| verdict.wrong).sum();
         let colour = if wrong == 0 { GREEN } else { RED };

@@ -1,8 +1,8 @@
-//! Clients that use the cluster all the time, and know how long they had to wait for an answer.
+//! The drill's test clients, which use the cluster continuously and measure how long they wait for a reply.
 //!
-//! A client has one or more places where it is served, as `nbd://HOST/EXPORT` or `http://HOST/`, and takes them in turn. Of a volume it
-//! reads the first block; if it may overwrite the volume, it writes blocks that say who they are, and what was acknowledged can be
-//! looked up afterwards.
+//! A client has one or more endpoints, `nbd://HOST/EXPORT` or `http://HOST/`, and tries them in turn. On a volume it
+//! reads the first block. If it may overwrite the volume, it writes self-identifying blocks instead, so that
+//! acknowledged writes can be verified later.
 
 use std::io::{Read, Write};
 use std::str::FromStr;
@@ -17,27 +17,28 @@ use crate::io::clock::pause;
 use crate::io::random::random_u64;
 use crate::nbd::client::ClientEvent;
 
-/// What is written or read at once.
+/// The size of one read or write.
 const BLOCK_BYTES: usize = 4096;
-/// Blocks that are written, again and again.
+/// The number of blocks that a writing client overwrites repeatedly.
 const BLOCKS: u64 = 64;
-/// What a volume loses to a client that writes.
+/// The number of bytes at the start of the volume that a writing client destroys.
 pub(super) const OVERWRITTEN_BYTES: u64 = BLOCKS * BLOCK_BYTES as u64;
-/// After so long without an answer a client tries its next place. Connections to a machine that has lost its power hang for ever.
+/// The timeout after which a client tries its next endpoint. A connection to a machine that lost power would hang
+/// forever.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two requests: clients shall be there all the time, and not take the machine.
+/// The pause between requests, so that clients stay active without saturating the machine.
 const REST: Duration = Duration::from_millis(20);
-/// How long reading back may take.
+/// The timeout for reading the written blocks back.
 const LOOK_UP: Duration = Duration::from_secs(60);
 
-/// Where a client is served.
+/// An endpoint that a client uses: an NBD export or an HTTP page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Place {
     Volume(Address),
     Page { host: String, port: u16, path: String },
 }
 
-/// What a client is told on the command line: one place, or several with commas between them.
+/// A test client as given on the command line: one or more endpoints, separated by commas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
     name: String,
@@ -71,11 +72,11 @@ fn place(text: &str) -> anyhow::Result<Place> {
     Ok(Place::Page { host, port, path: format!("/{path}") })
 }
 
-/// When a client was answered.
+/// Tracks the times at which a client received replies.
 #[derive(Debug)]
 struct Pulse {
     last: Instant,
-    /// The longest time between two answers since it was asked to look out.
+    /// The longest gap between two replies since the last `look_out`.
     longest: Duration,
 }
 
@@ -86,14 +87,14 @@ impl Pulse {
     }
 }
 
-/// What the blocks of a volume must hold.
+/// The record of acknowledged writes, against which the volume is verified.
 #[derive(Debug, Default)]
 struct Ledger {
-    /// Tells our blocks from those of an earlier drill.
+    /// Distinguishes this drill's blocks from those of an earlier one.
     seed: u64,
-    /// The last number that was given out. Numbers grow, so a larger one is never older.
+    /// The last sequence number used. A larger number is always a later write.
     last: u64,
-    /// By block: the last number that was acknowledged.
+    /// For each block, the highest acknowledged sequence number.
     acknowledged: Vec<u64>,
     count: u64,
 }
@@ -107,23 +108,23 @@ impl Ledger {
     }
 }
 
-/// The contents of a block: whose, which one, which write, again and again, so that half a write is seen.
+/// Generates a block's contents: the seed, block number and sequence number, repeated so that a torn write is detected.
 fn stamp(seed: u64, block: u64, number: u64) -> Vec<u8> {
     let words = [seed, block, number, seed ^ block ^ number].map(u64::to_le_bytes).concat();
     words.repeat(BLOCK_BYTES / words.len())
 }
 
-/// Which write a block comes from; `None` if it is none of ours, or a mixture.
+/// Returns the sequence number in a block, or `None` if the block is foreign, misplaced or torn.
 fn number_of(seed: u64, block: u64, bytes: &[u8]) -> Option<u64> {
     let number = u64::from_le_bytes(bytes.get(16..24)?.try_into().ok()?);
     (bytes == stamp(seed, block, number)).then_some(number)
 }
 
-/// What a thread and its watchers share.
+/// The state shared between a client's thread and the drill.
 struct Shared {
     client: Client,
     pulse: Mutex<Pulse>,
-    /// Of a client that writes.
+    /// The write ledger, if this client writes.
     ledger: Option<Mutex<Ledger>>,
     shall_stop: AtomicBool,
 }
@@ -137,11 +138,11 @@ impl Shared {
         self.shall_stop.load(Ordering::Relaxed)
     }
 
-    /// Takes the places in turn, and stays at one as long as it answers.
+    /// Runs the client: uses an endpoint for as long as it replies, then moves to the next.
     fn work(&self) {
         while !self.is_over() {
             for place in &self.client.places {
-                // Whatever ends it: the next one goes on.
+                // After any error, continue with the next endpoint.
                 let _ = match place {
                     Place::Volume(address) => self.use_volume(address),
                     Place::Page { host, port, path } => self.use_page(host, *port, path),
@@ -185,7 +186,7 @@ impl Shared {
         Ok(())
     }
 
-    /// How many acknowledged writes are not there any more.
+    /// Returns the number of blocks that lack an acknowledged write.
     fn lost(&self) -> anyhow::Result<u64> {
         let Some(ledger) = &self.ledger else { return Ok(0) };
         let begun = Instant::now();
@@ -204,12 +205,12 @@ impl Shared {
     }
 }
 
-/// Reads every block back, while the client goes on writing.
+/// Reads the written blocks back while the client keeps writing, and counts those that lack an acknowledged write.
 fn look_up(address: &Address, ledger: &Mutex<Ledger>) -> anyhow::Result<u64> {
     let mut connection = Connection::open_within(address, PATIENCE)?;
     let mut lost = 0;
     for block in 0..BLOCKS {
-        // Whatever is acknowledged by now must be seen by a read that begins now.
+        // A read that starts now must see every write acknowledged so far.
         let (seed, known) = {
             let ledger = lock(ledger);
             (ledger.seed, ledger.acknowledged.get(block as usize).copied().unwrap_or_default())
@@ -256,7 +257,7 @@ fn fetch(host: &str, port: u16, path: &str) -> anyhow::Result<()> {
     stream.set_write_timeout(Some(PATIENCE))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: shimai\r\nConnection: close\r\n\r\n")?;
     let mut answer = Vec::new();
-    // A page that is longer than this is answered all the same.
+    // Only the start is needed; a longer page still counts as a reply.
     stream.take(BLOCK_BYTES as u64).read_to_end(&mut answer)?;
     let head = String::from_utf8_lossy(&answer);
     let status = head.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
@@ -270,11 +271,11 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// All clients at work. They end when this is dropped, each within its patience.
+/// The running test clients. Dropping this stops each of them within its timeout.
 pub(super) struct Clients(Vec<Arc<Shared>>);
 
 impl Clients {
-    /// Begins, each in a thread of its own and in the network of the calling one.
+    /// Starts each client in its own thread, in the calling thread's network namespace.
     pub(super) fn begin(clients: &[Client], may_overwrite: bool) -> anyhow::Result<Self> {
         let mut all = Vec::new();
         for client in clients {
@@ -294,7 +295,7 @@ impl Clients {
         Ok(Self(all))
     }
 
-    /// Forgets how long answers have taken until now.
+    /// Resets the measurement of gaps between replies.
     pub(super) fn look_out(&self) {
         for shared in &self.0 {
             let mut pulse = lock(&shared.pulse);
@@ -302,7 +303,7 @@ impl Clients {
         }
     }
 
-    /// The longest time for which each client had no answer since then.
+    /// Returns each client's longest time without a reply since the last `look_out`.
     pub(super) fn gaps(&self) -> Vec<(String, Duration)> {
         let gap = |shared: &Arc<Shared>| {
             let pulse = lock(&shared.pulse);
@@ -311,7 +312,7 @@ impl Clients {
         self.0.iter().map(gap).collect()
     }
 
-    /// A client that was not answered since then.
+    /// Returns the name of a client that has had no reply since `moment`, if any.
     pub(super) fn unanswered_since(&self, moment: Instant) -> Option<&str> {
         let waits = |shared: &&Arc<Shared>| lock(&shared.pulse).last <= moment;
         self.0.iter().find(waits).map(|shared| shared.client.name.as_str())

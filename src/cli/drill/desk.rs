@@ -1,4 +1,4 @@
-//! Where the cluster is asked: the daemons that can be reached from here.
+//! The drill's access to the cluster, through the admin sockets of the reachable daemons.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,22 +12,22 @@ use crate::cluster::timeline::Happening;
 use crate::cluster::words;
 use crate::control::{Request, Response, Verb};
 
-/// How long a question may take. Who does not answer in this time is taken for lost, and the next one asked.
+/// The timeout for a status query. After it, the next member is asked.
 const QUESTION: Duration = Duration::from_secs(5);
-/// How long an order may take: a machine that is fenced is switched off and on.
+/// The timeout for a command. It is long because fencing power-cycles a machine.
 const ORDER: Duration = Duration::from_secs(300);
 
-/// A member, and its daemon's socket.
+/// A cluster member and its daemon's admin socket.
 pub(in crate::cli) struct Member {
     pub(in crate::cli) name: String,
     pub(in crate::cli) socket: PathBuf,
 }
 
-/// All of them that can be asked from here; on a real cluster that is one.
+/// The members whose admin sockets are reachable. On a real cluster, that is only the local one.
 pub(in crate::cli) struct Desk(pub(in crate::cli) Vec<Member>);
 
 impl Desk {
-    /// What somebody sees who is not `victim`, and hears the majority.
+    /// Returns the cluster status from a member other than `victim` that has quorum.
     pub(super) fn overview(&self, victim: Option<&str>) -> anyhow::Result<Overview> {
         let mut last = None;
         for member in self.others(victim) {
@@ -40,25 +40,25 @@ impl Desk {
         Err(last.unwrap_or_else(|| anyhow::anyhow!("no daemon is reachable")))
     }
 
-    /// What has happened after the happening with this number.
+    /// Returns the timeline events whose number is greater than `after`.
     pub(super) fn happenings(&self, after: u64) -> anyhow::Result<Vec<Happening>> {
         serde_json::from_str(&self.order(None, &["timeline", "--after", &after.to_string()])?)
             .context("cannot decode the timeline")
     }
 
-    /// The configuration that holds.
+    /// Returns the current cluster configuration.
     pub(super) fn configuration(&self) -> anyhow::Result<Configuration> {
         let text = self.order(None, &["config", "show", "--secrets"])?;
         let read = words::load(&Configuration::default(), &text);
         Ok(read.map_err(|error| anyhow::anyhow!("the configuration cannot be read: {error}"))?.configuration)
     }
 
-    /// Has somebody who is not `victim` do what the words say; what there is to read afterwards.
+    /// Runs a cluster command on a reachable member other than `victim`, and returns its output.
     pub(super) fn order(&self, victim: Option<&str>, words: &[&str]) -> anyhow::Result<String> {
         let mut last = None;
         for member in self.others(victim) {
             match told(member, words, ORDER) {
-                // What one refuses, the others would refuse as well.
+                // Try the next member only after a connection error. A refusal would be the same on all.
                 Err(error) if error.downcast_ref::<ClientError>().is_some() => last = Some(error),
                 answer => return answer,
             }
@@ -66,7 +66,7 @@ impl Desk {
         last.map_or_else(|| bail!("no daemon is reachable to record the result"), Err)
     }
 
-    /// Whether anybody is left if `victim` cannot be asked.
+    /// True if a member other than `victim` can be queried.
     pub(super) fn sees_without(&self, victim: &str) -> bool {
         self.others(Some(victim)).next().is_some()
     }
@@ -81,7 +81,7 @@ fn seen_by(member: &Member) -> anyhow::Result<Overview> {
     serde_json::from_str(&text).with_context(|| format!("cannot decode the status of {}", member.name))
 }
 
-/// Has a member's daemon follow words of the cluster's language.
+/// Runs a cluster command on `member`, and returns its text output.
 pub(in crate::cli) fn told(member: &Member, words: &[&str], patience: Duration) -> anyhow::Result<String> {
     let mut request = Request::new(Verb::Cluster, None);
     request.options.words = words.iter().map(|word| (*word).to_owned()).collect();

@@ -1,11 +1,11 @@
-//! Who causes what no command of the cluster can: hands that reach power, cables and processes.
+//! Fault injectors, for the faults that no cluster command can cause: power, network and process failures.
 //!
-//! A cluster of real machines has a program for it, which the operator writes:
+//! On real machines, the operator provides a program with this interface:
 //!
 //! ```text
-//! PROGRAM offers                    the faults that it can cause, one a line
-//! PROGRAM cause FAULT NODE PART     PART: the volume, or the service that is meant
-//! PROGRAM mend                      takes everything back that it has caused; nothing to take back is no failure
+//! PROGRAM offers                    prints the faults that it can cause, one per line
+//! PROGRAM cause FAULT NODE PART     PART is the affected volume or service
+//! PROGRAM mend                      reverts all its faults; succeeds if there are none
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -16,22 +16,22 @@ use anyhow::{Context, bail};
 use super::plan::Fault;
 use crate::io::process;
 
-/// How long a program may take: a machine that is switched off and on answers late.
+/// The timeout for the injector program. It is long because the program may power-cycle a machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Reaches what commands do not.
+/// A fault injector, which causes the faults that cluster commands cannot.
 pub(in crate::cli) trait Hands {
-    /// Why it cannot cause a fault; `None` if it can.
+    /// Returns the reason why the injector cannot cause `fault`, or `None` if it can.
     fn lacks(&self, fault: Fault) -> Option<String>;
 
-    /// Causes it. `part` is the volume, or the service that is meant.
+    /// Causes `fault` on `node`. `part` is the affected volume or service.
     fn cause(&mut self, fault: Fault, node: &str, part: &str) -> anyhow::Result<()>;
 
-    /// Takes back all that was caused, by it or by the cluster's fencing devices.
+    /// Reverts all faults, including the effects of the cluster's fence devices.
     fn mend(&mut self) -> anyhow::Result<()>;
 }
 
-/// Nobody: what commands can do is tried.
+/// An injector that causes no faults, so that only scenarios based on cluster commands run.
 pub(super) struct NoHands;
 
 impl Hands for NoHands {
@@ -48,14 +48,14 @@ impl Hands for NoHands {
     }
 }
 
-/// A program of the operator.
+/// A fault injector that runs the operator's program (`--hands`).
 pub(super) struct Program {
     path: PathBuf,
     offers: Vec<Fault>,
 }
 
 impl Program {
-    /// Asks it what it can do.
+    /// Runs the program with `offers` to learn which faults it supports.
     pub(super) fn new(path: &Path) -> anyhow::Result<Self> {
         let text = called(path, &["offers"])?;
         let fault = |line: &str| {
@@ -98,7 +98,8 @@ mod tests {
 
     use super::*;
 
-    /// Written by a program of its own: a file that we have had open for writing could not be run while another test starts one.
+    /// Writes an executable script through a child process. If this process had the file open for writing while another
+    /// test forked, running it could fail.
     fn script(folder: &Path, text: &str) -> PathBuf {
         let path = folder.join("hands");
         let write = process::Command::shell("cat >\"$HANDS\"", PATIENCE).variable("HANDS", &path);

@@ -1,13 +1,13 @@
-//! `shimai drill`: what a cluster promises is tried, part by part and fault by fault, while clients use it.
+//! `shimai drill`: injects each fault into each part of a cluster while clients use it, and checks the reaction.
 //!
 //! ```text
-//! scene    what the cluster consists of, and what is normal        plan      part × fault × what is expected
-//! clients  who use it and notice everything                        hands     who causes what no command can
-//! trial    one row: cause, watch, take back, wait until normal     report    text, JSON, JUnit
+//! scene    the cluster's parts and its normal state       plan      scenarios: part × fault × expected result
+//! clients  test clients that measure outages              hands     fault injectors
+//! trial    one scenario: inject, watch, revert, recover   report    text, JSON, JUnit
 //! ```
 //!
-//! Invariants: nothing is caused before the cluster's name was typed; a fault is taken back whatever came of it, also after an
-//! interrupt; a row begins only in the normal state.
+//! Invariants: no fault is injected until the user has confirmed the cluster's name. Every fault is reverted, whatever
+//! the result, and also after an interrupt. A scenario starts only in the normal state.
 
 mod clients;
 mod desk;
@@ -41,12 +41,12 @@ use super::client::answered;
 use crate::control::{Request, Verb};
 use clients::{Clients, OVERWRITTEN_BYTES};
 
-/// Exit code: it was not agreed to.
+/// Exit code: the drill was not confirmed.
 const EXIT_REFUSED: u8 = 1;
-/// Exit code: the cluster did not do what is expected of it.
+/// Exit code: a scenario failed.
 const EXIT_FAILED: u8 = 10;
 
-/// What a drill needs to know besides the cluster.
+/// The admin access, clients and options that a drill runs with.
 pub(super) struct Setting<'a> {
     pub(super) desk: &'a Desk,
     pub(super) clients: &'a [Client],
@@ -91,13 +91,13 @@ pub(super) fn drill(common: &Common, options: &Drill) -> anyhow::Result<u8> {
     Ok(if report.is_good() { 0 } else { EXIT_FAILED })
 }
 
-/// The name of the node whose daemon is asked.
+/// Returns the node name of the local daemon.
 fn here(common: &Common) -> anyhow::Result<String> {
     let member = Member { name: "this node".into(), socket: common.socket() };
     Ok(Desk(vec![member]).overview(None)?.seen_by)
 }
 
-/// What the cluster consists of, and what will be tried.
+/// Inspects the cluster, and returns its description and the scenarios that `--only` selects.
 pub(super) fn prepare(
     desk: &Desk,
     hands: &dyn Hands,
@@ -112,7 +112,7 @@ pub(super) fn prepare(
     Ok((scene, rows))
 }
 
-/// Whether a drill may begin; if not, what is missing.
+/// Checks that a drill can start. The error names the missing precondition.
 pub(super) fn check(desk: &Desk, scene: &Scene) -> anyhow::Result<()> {
     if !scene.arbiters.is_empty() && !scene.has_third_vote {
         bail!("the arbiter has no vote yet");
@@ -142,7 +142,7 @@ fn planned(scene: &Scene, rows: &[Row], options: &Drill) -> String {
     text
 }
 
-/// Tries all rows, tells of each when it is over, and writes the reports.
+/// Runs all scenarios, prints each result as it completes, and writes the reports.
 pub(super) fn run(setting: Setting<'_>, hands: &mut dyn Hands, scene: Scene, rows: &[Row]) -> anyhow::Result<Report> {
     need_rows(rows, setting.manner)?;
     let normal = Normal::found(&setting.desk.overview(None)?, &scene.resource)?;
@@ -187,7 +187,7 @@ pub(super) fn run(setting: Setting<'_>, hands: &mut dyn Hands, scene: Scene, row
     Ok(report)
 }
 
-/// From now on the first interrupt ends the drill in order. Who cannot wait for that sends another one.
+/// Returns a flag that the first interrupt sets, to end the drill gracefully. A second interrupt exits immediately.
 fn end_when_interrupted() -> Arc<AtomicBool> {
     let is_interrupted = Arc::new(AtomicBool::new(false));
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::clients::Client;
 
-/// Seconds that are enough for a cluster on ordinary machines.
+/// The default of `--patience` in seconds, enough for a cluster on ordinary machines.
 const PATIENCE: u64 = 60;
 
 /// How a drill is done and told, here and in the demonstration.
@@ -24,7 +24,7 @@ pub struct Manner {
 }
 
 impl Manner {
-    /// Whether nobody has said anything about it.
+    /// True if all these options have their default values.
     pub(in crate::cli) fn is_ordinary(&self) -> bool {
         self.only.is_empty() && self.report.is_empty() && self.patience == PATIENCE
     }
@@ -50,12 +50,12 @@ pub struct Drill {
     /// Fail a scenario if clients wait longer than this for a reply
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub gap_max: Option<u64>,
-    /// How it is done and told.
+    /// The options for running and reporting the drill.
     #[command(flatten)]
     pub manner: Manner,
 }
 
-/// What `--help` says in front of them.
+/// The long description in `drill --help`.
 pub(in crate::cli) const DRILL: &str = "\
 Inject failures and check that clients are still served
 

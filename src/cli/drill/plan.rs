@@ -1,41 +1,41 @@
-//! What is tried: the parts of a cluster, and what can happen to each of them.
+//! The drill's scenarios: the parts of a cluster, and the faults that each can suffer.
 //!
-//! Not here: how a fault is caused (`hands`), whether the cluster did what is expected (`trial`).
+//! `hands` injects the faults, and `trial` checks the cluster's reaction.
 
 use super::scene::Scene;
 
-/// What happens to a part.
+/// A fault that the drill can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli) enum Fault {
-    /// An operator moves the volume away.
+    /// An operator moves the volume to another node.
     Move,
-    /// An operator takes the node out of service.
+    /// An operator puts the node in standby.
     Standby,
-    /// SIGKILL; the machine goes on.
+    /// The daemon gets SIGKILL, and the machine keeps running.
     KillDaemon,
-    /// SIGSTOP: it holds what it has, and answers nobody.
+    /// The daemon gets SIGSTOP: it keeps its resources open but stops responding.
     HaltDaemon,
-    /// Everything on it ends at once, and nobody hears a word about it.
+    /// The node loses power: all its processes end without notifying their peers.
     LoseNode,
-    /// Nothing passes in any direction; the node itself goes on.
+    /// The node keeps running, but its network is cut in both directions.
     Unplug,
-    /// What the other members send to it is lost.
+    /// Packets from the other members to the node are dropped.
     Deafen,
-    /// What it sends to the other members is lost.
+    /// Packets from the node to the other members are dropped.
     Mute,
-    /// The two nodes with the data do not hear each other.
+    /// The two data nodes cannot reach each other.
     Part,
     /// The backing disk is gone.
     LoseDisk,
-    /// SIGKILL for what a service consists of.
+    /// A service's processes get SIGKILL.
     KillService,
-    /// A service is ended in order, behind the cluster's back.
+    /// A service is stopped gracefully, outside the cluster manager.
     StopService,
-    /// The cluster's own devices end the node.
+    /// The cluster fences the node with its own fence devices.
     Fence,
 }
 
-/// Each fault as hands are told, and as people read it behind the part.
+/// Each fault with its name for the injector program and its description for the report.
 const FAULTS: &[(Fault, &str, &str)] = &[
     (Fault::Move, "move", "the volume is moved away"),
     (Fault::Standby, "standby", "put in standby"),
@@ -57,12 +57,12 @@ impl Fault {
         FAULTS.iter().find(|(fault, ..)| *fault == self).expect("every fault has a row")
     }
 
-    /// As hands are told.
+    /// Returns the fault's name in the injector program's interface.
     pub(in crate::cli) fn word(self) -> &'static str {
         self.row().1
     }
 
-    /// As people read it.
+    /// Returns the fault's description for the report.
     pub(super) fn sentence(self) -> &'static str {
         self.row().2
     }
@@ -72,34 +72,34 @@ impl Fault {
         FAULTS.iter().find(|(_, other, _)| *other == word).map(|(fault, ..)| *fault)
     }
 
-    /// Whether commands of the cluster cause it, and take it back.
+    /// True if cluster commands cause and revert this fault, so that it needs no injector.
     fn is_a_command(self) -> bool {
         matches!(self, Self::Move | Self::Standby | Self::Fence)
     }
 
-    /// Whether the node to which it happens can be asked all the time.
+    /// True if the affected node's daemon stays reachable during this fault.
     pub(super) fn spares_the_manager(self) -> bool {
         matches!(self, Self::Move | Self::Standby | Self::Part | Self::LoseDisk | Self::KillService | Self::StopService)
     }
 }
 
-/// To what it happens. Which node that is may change from row to row.
+/// The part of the cluster that a fault affects. The node in each role can change between scenarios.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Part {
     /// The node that serves the volume.
     Serving,
-    /// One that has a copy and does not serve it.
+    /// A node that has a copy of the volume but does not serve it.
     Standing,
     /// A member that only votes.
     Arbiter,
     /// Both nodes with the data.
     Nodes,
-    /// A service, where it runs.
+    /// The named service, on the node where it runs.
     Service(String),
 }
 
 impl Part {
-    /// For people.
+    /// Returns the part's name for the report.
     pub(super) fn name(&self) -> String {
         match self {
             Self::Serving => "serving node".into(),
@@ -111,18 +111,18 @@ impl Part {
     }
 }
 
-/// What clients and operators may expect of a cluster then.
+/// The cluster's expected reaction to a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
-    /// Another node serves, and clients are answered there.
+    /// Another node takes over and serves the clients.
     TakenOver,
-    /// The same node serves, and clients are answered.
+    /// The same node keeps serving the clients.
     Unmoved,
-    /// Clients are answered, wherever.
+    /// The clients are served by either node.
     Served,
-    /// The failure is noticed, and the service runs again wherever its rules want it.
+    /// The failure is detected, and the service restarts wherever its constraints place it.
     Recovered,
-    /// The node is gone, and nobody misses it.
+    /// The node is off, and the clients are still served.
     Gone,
 }
 
@@ -138,24 +138,24 @@ impl Expected {
     }
 }
 
-/// One thing that is tried.
+/// One drill scenario: a part, a fault and the expected reaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cli) struct Row {
     pub(super) part: Part,
     pub(super) fault: Fault,
     pub(super) expected: Expected,
-    /// Why it cannot be tried here.
+    /// The reason why the scenario is skipped, if it is.
     pub(super) left_out: Option<String>,
 }
 
 impl Row {
-    /// As `--only` finds it.
+    /// Returns the scenario's title, which `--only` matches against.
     pub(super) fn title(&self) -> String {
         format!("{}: {}", self.part.name(), self.fault.sentence())
     }
 }
 
-/// What can happen to nodes. What ends in another place than it has begun stands first: the normal state is soon there again.
+/// The scenarios for node faults. Those that move the volume come first, so that the normal state is restored quickly.
 const NODES: &[(Part, Fault, Expected)] = &[
     (Part::Serving, Fault::Move, Expected::TakenOver),
     (Part::Serving, Fault::Standby, Expected::TakenOver),
@@ -172,7 +172,7 @@ const NODES: &[(Part, Fault, Expected)] = &[
     (Part::Arbiter, Fault::LoseNode, Expected::Unmoved),
 ];
 
-/// Everything that can be tried with this cluster. `hands` says why a fault cannot be caused, if that is so.
+/// Lists all scenarios for this cluster. `hands` returns the reason why a fault cannot be injected, if there is one.
 pub(super) fn plan(scene: &Scene, hands: &dyn Fn(Fault) -> Option<String>) -> Vec<Row> {
     let nodes = NODES.iter().filter(|(part, ..)| *part != Part::Arbiter || !scene.arbiters.is_empty()).cloned();
     let service = |name: &String| {
@@ -182,7 +182,7 @@ pub(super) fn plan(scene: &Scene, hands: &dyn Fn(Fault) -> Option<String>) -> Ve
     let all = nodes.chain(scene.programs.iter().flat_map(service)).chain(device);
     let row = |(part, fault, expected): (Part, Fault, Expected)| {
         let left_out = if fault.is_a_command() { None } else { hands(fault) };
-        // Without a third vote nobody may take over by himself.
+        // Without a third vote, no node may take over automatically.
         let needs_third = !fault.is_a_command() && expected == Expected::TakenOver && !scene.has_third_vote;
         let left_out = needs_third.then(|| "there is no third vote: see `shimai quorum explain`".into()).or(left_out);
         Row { part, fault, expected, left_out }

@@ -1,8 +1,8 @@
-//! `shimai demo --cluster`: two nodes and an arbiter, a volume, an address and a web page that follow it; and then everything fails,
-//! one part after the other, while clients use them.
+//! `shimai demo --cluster`: starts two nodes and an arbiter with a volume, and a virtual IP and web server that follow
+//! the Primary. A drill then fails each part in turn while clients use them.
 //!
-//! Not here: the nodes and what happens to them (`trio`), cables (`network`), agents (`scripts`), the page (`page`), the drill itself
-//! (`cli::drill`).
+//! See `trio` for the nodes and their faults, `network` for the links, `scripts` for the agents, `page` for the web
+//! server and `cli::drill` for the drill.
 
 mod network;
 pub(in crate::cli) mod page;
@@ -26,7 +26,7 @@ use trio::{ARBITER, NODES, Trio};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How long a command may take.
 const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
-/// Exit code: a part did not do what is expected of it.
+/// Exit code: a drill scenario failed.
 const EXIT_FAILED: u8 = 10;
 
 /// What can be wrong with a cluster, and is found by a drill only.
@@ -62,14 +62,14 @@ fn play(trio: &mut Trio, timeline: &mut Timeline, manner: &Manner, flaw: Option<
         drill::check(&desk, &prepared.0).map(|()| prepared)
     })?;
     timeline.say("drill", "clients continuously write to the volume and fetch the page\n");
-    // An interrupt ends the program, and all that belongs to it.
+    // This flag is never set: an interrupt ends the whole demo, including its daemons.
     let is_interrupted = &AtomicBool::new(false);
     let setting =
         Setting { desk: &desk, clients: &clients, may_overwrite: true, gap_max: None, manner, is_interrupted };
     Ok(drill::run(setting, trio, scene, &rows)?.is_good())
 }
 
-/// Three daemons become a cluster.
+/// Starts the three daemons and forms a cluster from them.
 fn found(trio: &mut Trio, timeline: &mut Timeline) -> anyhow::Result<()> {
     for place in 0..NODES.len() {
         trio.start(place)?;
@@ -97,13 +97,13 @@ fn found(trio: &mut Trio, timeline: &mut Timeline) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The volume, and what belongs to it.
+/// Configures the volume, its dependent services and the fence device.
 fn serve(trio: &mut Trio, timeline: &mut Timeline, flaw: Option<Flaw>) -> anyhow::Result<()> {
     let members = trio.members();
     let Some(alice) = members.first() else { bail!("no daemon is running") };
     let types = |line: &str| told(alice, &line.split(' ').collect::<Vec<_>>(), COMMAND_PATIENCE).map(drop);
     types(&format!("resource create {RESOURCE} volume promotable"))?;
-    // Two blank disks: somebody has to say whose emptiness counts.
+    // Both disks are blank, so the first promotion must be forced.
     until("the volume is served", || trio.ask(0, Verb::Primary, true))?;
     timeline.good("alice", &format!("serves the volume {RESOURCE}, which is replicated to {}", NODES[1]));
     let follows = |service: &str| {

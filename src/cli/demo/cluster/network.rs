@@ -1,6 +1,8 @@
-//! A switch with three nodes and the clients at it, made of network namespaces. Cables can be pulled, and words be lost in one direction.
+//! A virtual network of namespaces: one switch that connects three nodes and the clients. It can unplug a node, or drop
+//! packets in one direction.
 //!
-//! The thread that makes it is where the clients are from then on. The namespaces have no names, so they end with those who are in them.
+//! The thread that creates it moves into the clients' namespace. The namespaces are anonymous, so they disappear with
+//! their processes.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,29 +16,29 @@ use crate::io::wires::End;
 
 /// Nodes have the addresses 10.77.0.1 to 10.77.0.3.
 const NET: [u8; 3] = [10, 77, 0];
-/// Where the clients are.
+/// The last octet of the clients' address.
 const CLIENTS: u8 = 254;
-/// Loopback has this number in each namespace.
+/// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
-/// A new namespace may have some interfaces of the kernel's own; ours come after them.
+/// The first of our interface indexes. It is high because the kernel may add its own interfaces to a new namespace.
 const SWITCH: u32 = 100;
 const WIRE: u32 = 101;
 const FIRST_PORT: u32 = 102;
 
-/// The cables of the nodes.
+/// The network namespaces of the nodes and clients, and the switch between them.
 pub(super) struct Network {
     clients: Namespace,
     switch: Netlink,
     nodes: Vec<(Namespace, Netlink)>,
 }
 
-/// The address of a node, or of the clients.
+/// Returns the address in the demo network whose last octet is `host`.
 pub(super) fn address(host: u8) -> Ipv4Addr {
     let [a, b, c] = NET;
     Ipv4Addr::new(a, b, c, host)
 }
 
-/// Of a node, by its place.
+/// Returns the address of the node with this index.
 pub(super) fn address_of(node: usize) -> Ipv4Addr {
     address(u8::try_from(node + 1).unwrap_or(u8::MAX))
 }
@@ -46,10 +48,10 @@ fn port(node: usize) -> u32 {
 }
 
 impl Network {
-    /// Makes it.
+    /// Creates the network, and moves the calling thread into the clients' namespace.
     pub(super) fn new() -> anyhow::Result<Self> {
         let home = Namespace::current()?;
-        // Where only some of it can be made, the thread must not stay in a network without any interface.
+        // After a partial failure, the thread must not stay in a namespace without interfaces.
         let made = Self::made().or_else(|error| home.enter().and(Err(error)));
         made.context("cannot create network namespaces")
     }
@@ -75,7 +77,7 @@ impl Network {
         Ok(network)
     }
 
-    /// Does something on a node. What is started there stays there.
+    /// Runs `work` in a node's namespace. Processes that it starts stay there.
     pub(super) fn on_node<T>(&self, node: usize, work: impl FnOnce() -> T) -> io::Result<T> {
         if let Some((namespace, _)) = self.nodes.get(node) {
             namespace.enter()?;
@@ -85,22 +87,22 @@ impl Network {
         Ok(done)
     }
 
-    /// Gives a node one more address, for good.
+    /// Adds a permanent address to a node.
     pub(super) fn give(&mut self, node: usize, more: Ipv4Addr) -> io::Result<()> {
         self.nodes.get_mut(node).map_or(Ok(()), |(_, link)| link.put(&on(WIRE, more), true))
     }
 
-    /// Pulls a node's cable.
+    /// Unplugs a node by taking its switch port down.
     pub(super) fn unplug(&mut self, node: usize) -> io::Result<()> {
         self.switch.turn(port(node), false)
     }
 
-    /// What a node sends to another one is lost from now on.
+    /// Drops all further packets from node `from` to node `to`.
     pub(super) fn lose(&mut self, from: usize, to: usize) -> io::Result<()> {
         self.nodes.get_mut(from).map_or(Ok(()), |(_, link)| link.misdirect(WIRE, address_of(to)))
     }
 
-    /// Everything passes again.
+    /// Restores all links.
     pub(super) fn heal(&mut self) -> io::Result<()> {
         for (from, (_, link)) in self.nodes.iter_mut().enumerate() {
             self.switch.turn(port(from), true)?;

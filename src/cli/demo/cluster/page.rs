@@ -1,4 +1,4 @@
-//! The web server of the demonstration: one page, whose only line is read from the replicated volume each time.
+//! The demo's web server. It serves a one-line page, which it reads from the replicated volume for each request.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -14,12 +14,13 @@ use crate::cli::arguments::Common;
 use crate::cli::nbd::{Address, Connection, Place};
 use crate::nbd::client::ClientEvent;
 
-/// How long a browser or the volume may take.
+/// The I/O timeout for the HTTP client and for the volume.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// What is read of a question, and of the volume.
+/// The size of one read, from the HTTP request or from the volume.
 const BYTES: u32 = 512;
 
-/// Files beside the daemon's sockets: where to listen, whose end is ours, and our process.
+/// Files in the daemon's run directory: the listen address, the lock that the demo holds while it runs, and the web
+/// server's process ID.
 pub(super) const LISTEN: &str = "page.listen";
 pub(super) const LIFE: &str = "page.life";
 pub(super) const PROCESS: &str = "page.process";
@@ -31,13 +32,13 @@ pub(in crate::cli) fn serve(common: &Common) -> anyhow::Result<u8> {
     let listener = TcpListener::bind(read(LISTEN)?.trim()).context("the page has no address")?;
     let life = File::open(folder.join(LIFE))?;
     std::thread::spawn(move || {
-        // The demonstration holds it as long as it lives, however it ends.
+        // The demo holds this lock until it exits, even if it is killed.
         let _ended = Flock::lock(life, FlockArg::LockShared);
         std::process::exit(0);
     });
     fs::write(folder.join(PROCESS), format!("{}\n", std::process::id()))?;
     for browser in listener.incoming() {
-        // Who does not wait for the answer does not need it.
+        // Ignore errors, such as a client that disconnects early.
         let _ = browser.map_err(Into::into).and_then(|browser| answer(browser, folder));
     }
     Ok(0)
@@ -66,7 +67,7 @@ fn answer(mut browser: TcpStream, folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The first bytes of the volume, as numbers.
+/// Returns the first 24 bytes of the volume in hexadecimal.
 fn first_words(socket: &Path) -> anyhow::Result<String> {
     let address = Address { place: Place::Unix(socket.to_owned()), export: RESOURCE.into() };
     let mut connection = Connection::open_within(&address, PATIENCE)?;

@@ -1,4 +1,4 @@
-//! The agents of the demonstration: programs as anybody writes them for a cluster of his own.
+//! The demo's resource agents and fence agent: ordinary shell scripts, like those that users write.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +8,7 @@ use anyhow::Context;
 
 use super::Flaw;
 
-/// Whether a process runs; one that has ended and was not buried does not.
+/// Shell helpers for all the scripts. `alive` treats a zombie process as not running.
 const ALIVE: &str = r#"alive() {
     [ -n "$1" ] && read -r _ _ state _ 2>/dev/null <"/proc/$1/stat" && [ "$state" != Z ] && [ "$state" != X ]
 }
@@ -20,7 +20,7 @@ number() {
 }
 "#;
 
-/// A web server on the volume. Its process says where it is, in the folder of the node's daemon.
+/// The OCF agent for the web server, which writes its process ID to the daemon's run directory.
 const PAGE: &str = r#"
 page=$(number "$SHIMAI_RUN_DIR/page.process")
 case $1 in
@@ -37,7 +37,7 @@ case $1 in
 esac
 "#;
 
-/// Says of an address that it comes and goes, and does nothing.
+/// A faulty virtual IP agent that reports success but configures no address.
 const IDLE: &str = r#"
 case $1 in
     start) : >"$SHIMAI_RUN_DIR/idle" ;;
@@ -48,7 +48,7 @@ case $1 in
 esac
 "#;
 
-/// A switch for the power of a node: whatever runs there ends at once.
+/// The fence agent, a simulated power switch: it kills the node's daemon and web server.
 const POWER: &str = r#"
 while IFS== read -r name value; do
     case $name in
@@ -80,10 +80,11 @@ esac
 exit 0
 "#;
 
-/// Says that it is done, and that it is so, and has done nothing.
+/// Makes the fence agent faulty: it reports that the node is off without doing anything.
 const LIE: &str = r#"[ "$action" = off ] && exit 0; exit 2"#;
 
-/// Writes them into the folder: `agents` is what the daemons take for Pacemaker's, `power` has the fence agent.
+/// Writes the scripts into `folder`: the resource agents under `agents` (the daemons' `OCF_ROOT`), and the fence agent
+/// under `power`.
 pub(super) fn write(folder: &Path, flaw: Option<Flaw>) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find this program")?;
     let agents = folder.join("agents/resource.d/demo");

@@ -1,7 +1,7 @@
-//! Two nodes and an arbiter on one machine, and everything that can happen to them.
+//! Two nodes and an arbiter on one machine, with fault injection.
 //!
-//! With the right to make networks each has a machine's surroundings: a cable, an address that follows the service, and a switch
-//! for the power. Without it the three share the loopback, and nothing can happen to cables.
+//! With permission to create network namespaces, each gets its own link, and the service gets a virtual IP. Otherwise
+//! the three share the loopback interface, and network faults are unavailable.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -23,39 +23,40 @@ use crate::cli::drill::{Client, Fault, Hands, Member};
 use crate::control::{Request, Verb};
 use crate::io::random::random_u64;
 
-/// The nodes by their places; the last one only votes.
+/// The node names by index. The last one is the arbiter.
 pub(super) const NODES: [&str; 3] = ["alice", "bob", "carol"];
 pub(super) const ARBITER: usize = 2;
-/// Where clients find the service, whoever has it.
+/// The last octet of the service's virtual IP.
 const SERVICE_HOST: u8 = 100;
-/// Size of each disk: a node that comes back empty is soon complete.
+/// The size of each disk. It is small so that a full resync is quick.
 const DISK_BYTES: u64 = 32 << 20;
 const REPLICATION_PORT: u16 = 7789;
 const NBD_PORT: u16 = 10809;
 const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
 
-/// What the nodes stand on.
+/// The network that the nodes use.
 enum Ground {
     Network(Network),
-    /// The first three numbers of addresses on the loopback, which nobody else should have; and why there is no network.
+    /// Loopback addresses: their first three octets, random to avoid collisions, and the reason why namespaces are
+    /// unavailable.
     Loopback([u8; 3], String),
 }
 
-/// The three.
+/// The demo cluster: two nodes and an arbiter.
 pub(super) struct Trio {
     folder: PathBuf,
     ground: Ground,
     remains: Remains,
-    /// Whose daemon stands still.
+    /// The node whose daemon is paused with SIGSTOP.
     halted: Option<usize>,
-    /// Whose disk is gone.
+    /// The node whose disk was detached.
     without_disk: Option<usize>,
-    /// What web servers wait for: they end when we do.
+    /// The locks that the web servers wait on, so that they exit when the demo does.
     lives: Vec<Flock<File>>,
 }
 
 impl Trio {
-    /// Makes folders, disks, agents and the network.
+    /// Creates the directories, disks, agents and network.
     pub(super) fn new(flaw: Option<Flaw>) -> anyhow::Result<Self> {
         let random = random_u64().context("cannot get random bytes")?;
         let folder = std::env::temp_dir().join(format!("shimai-demo-{:08x}", random as u32));
@@ -94,7 +95,7 @@ impl Trio {
         write_configuration(&self.folder, [host(0), host(1)])
     }
 
-    /// Where everything is.
+    /// Returns the directory that holds all files of the demo.
     pub(super) fn folder(&self) -> &Path {
         &self.folder
     }
@@ -111,7 +112,7 @@ impl Trio {
         }
     }
 
-    /// Why the nodes have no network of their own, if that is so.
+    /// Returns the reason why network namespaces are unavailable, if they are.
     pub(super) fn lacks_network(&self) -> Option<&str> {
         match &self.ground {
             Ground::Network(_) => None,
@@ -119,7 +120,7 @@ impl Trio {
         }
     }
 
-    /// The address that follows the service, where there can be one.
+    /// Returns the service's virtual IP, or `None` without network namespaces.
     pub(super) fn service_address(&self) -> Option<Ipv4Addr> {
         matches!(self.ground, Ground::Network(_)).then(|| address(SERVICE_HOST))
     }
@@ -131,7 +132,7 @@ impl Trio {
         }
     }
 
-    /// Who uses the service, and how he gets there.
+    /// Returns the drill's two clients: one for the NBD export and one for the web page.
     pub(super) fn clients(&self) -> anyhow::Result<[Client; 2]> {
         let texts = match self.service_address() {
             Some(address) => [format!("nbd://{address}/{RESOURCE}"), format!("http://{address}/")],
@@ -147,7 +148,7 @@ impl Trio {
         Ok([volume?, page?])
     }
 
-    /// The daemons, for who wants to ask them.
+    /// Returns the name and admin socket of each daemon.
     pub(super) fn members(&self) -> Vec<Member> {
         let member = |place: usize| {
             let node = self.node(place);
@@ -179,14 +180,14 @@ impl Trio {
         self.node(place).wait()
     }
 
-    /// Has a node carry out a verb on the volume.
+    /// Runs an admin command for the demo resource on a node.
     pub(super) fn ask(&self, place: usize, verb: Verb, force: bool) -> anyhow::Result<()> {
         let mut request = Request::new(verb, Some(RESOURCE));
         request.options.force = force;
         self.node(place).request(request, COMMAND_PATIENCE).map(drop)
     }
 
-    /// Gives the service's address to a node for good, which no agent does.
+    /// Assigns the virtual IP permanently to a node, bypassing the agents.
     pub(super) fn nail_address(&mut self, place: usize) -> anyhow::Result<()> {
         match &mut self.ground {
             Ground::Network(network) => Ok(network.give(place, address(SERVICE_HOST))?),
@@ -194,7 +195,7 @@ impl Trio {
         }
     }
 
-    /// The files stay, the daemons end.
+    /// Kills the daemons but keeps the files.
     pub(super) fn preserve(&self) {
         let mut things = self.remains.lock();
         things.kill();
@@ -249,12 +250,12 @@ impl Hands for Trio {
                 self.signal(place, Signal::SIGSTOP)?;
             }
             Fault::LoseNode => {
-                // Nobody hears that connections end.
+                // Unplug first, so that the peers do not see the connections close.
                 if let Ground::Network(network) = &mut self.ground {
                     network.unplug(place)?;
                 }
                 self.signal(place, Signal::SIGKILL)?;
-                // There is none where the volume is not served.
+                // The web server runs only on the node that serves the volume.
                 let _ = self.kill_page(place, Signal::SIGKILL);
             }
             Fault::Unplug => self.network()?.unplug(place)?,
@@ -290,7 +291,7 @@ impl Hands for Trio {
         if let Some(place) = self.halted.take() {
             self.signal(place, Signal::SIGCONT)?;
         }
-        // As after a repair: the disk comes back with its node.
+        // Restart the node to get its disk back, as after a real repair.
         if let Some(place) = self.without_disk.take()
             && !self.is_off(place)?
         {
