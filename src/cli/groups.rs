@@ -1,6 +1,6 @@
-//! Groups of commands that the cluster manager understands by itself: what follows them goes to it word by word.
+//! Command groups that the cluster manager parses itself. Their arguments are forwarded unchanged.
 //!
-//! Not here: their grammar (`cluster::words`).
+//! Their grammar is in `cluster::words`.
 
 use clap::{Args, Subcommand};
 
@@ -57,7 +57,7 @@ pub struct Words {
 }
 
 impl Group {
-    /// Everything that was typed, the group among it.
+    /// Returns the group's name followed by its arguments.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         let (name, words) = match self {

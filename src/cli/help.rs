@@ -1,6 +1,6 @@
-//! `shimai help`, and `--help` behind commands of the cluster manager. No daemon is needed for either.
+//! `shimai help`, and `--help` for cluster manager commands. Neither needs a daemon.
 //!
-//! What is typed for the manager has its grammar in a table of its own (`cluster::words`), which also answers here.
+//! The help for manager commands comes from their grammar table in `cluster::words`.
 
 use std::io::Write;
 
@@ -14,7 +14,7 @@ use crate::cluster::words;
 /// Exit code: there is no such command.
 const EXIT_USAGE: u8 = 1;
 
-/// What stands after `help`.
+/// Runs `help`. `typed` holds the arguments after it.
 pub(super) fn help(typed: &[String]) -> u8 {
     let mut program = with_help(spoken(), Arguments::command());
     program.build();
@@ -23,13 +23,14 @@ pub(super) fn help(typed: &[String]) -> u8 {
         return printed(&words::manual());
     }
     match program.find_subcommand_mut(first) {
-        // What has no help of its own is the manager's.
+        // Commands without clap's help flag belong to the cluster manager.
         Some(command) if !command.is_disable_help_flag_set() => printed(&command.render_long_help().to_string()),
         _ => explain(typed),
     }
 }
 
-/// The words in front of `--help`, if that is typed anywhere. Whoever asks for help does not want it to be done.
+/// Returns the command for which help is requested, if `--help` or `-h` appears anywhere or the second word is `help`.
+/// The command itself must then not run.
 pub(super) fn asked(typed: &[String]) -> Option<Vec<String>> {
     let is_help = |word: &String| matches!(word.as_str(), "--help" | "-h");
     let end = typed.iter().position(is_help).or_else(|| (typed.get(1)? == "help").then_some(1))?;
@@ -37,7 +38,7 @@ pub(super) fn asked(typed: &[String]) -> Option<Vec<String>> {
     Some(if typed[end] == "help" { begin.chain(typed[end + 1..].iter().cloned()).collect() } else { begin.collect() })
 }
 
-/// A command of the manager, or all that begin like this.
+/// Prints the help for a cluster manager command, or for all commands with this prefix.
 pub(super) fn explain(typed: &[String]) -> u8 {
     match words::explain(typed) {
         Ok(text) => printed(&translated(&text)),
@@ -49,7 +50,7 @@ pub(super) fn explain(typed: &[String]) -> u8 {
 }
 
 fn printed(text: &str) -> u8 {
-    // Who has seen enough does not read on.
+    // The reader may have closed the pipe.
     let _ = std::io::stdout().write_all(text.as_bytes());
     0
 }

@@ -1,11 +1,11 @@
-//! How often what latency was seen: 32 steps for each power of two, so a percentile is right to about three percent.
+//! A latency histogram with 32 buckets per power of two, so percentiles are accurate to about three percent.
 
 use std::time::Duration;
 
 const STEPS: u64 = 32;
 const BUCKETS: usize = 64 * STEPS as usize;
 
-/// Counts by latency.
+/// Counts latency samples in logarithmic buckets.
 #[derive(Clone, Debug)]
 pub(super) struct Histogram {
     counts: Vec<u64>,
@@ -20,7 +20,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts one.
+    /// Records one sample.
     pub(super) fn add(&mut self, latency: Duration) {
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         self.counts[bucket(nanoseconds)] += 1;
@@ -28,24 +28,24 @@ impl Histogram {
         self.max = self.max.max(latency);
     }
 
-    /// Adds what another has counted.
+    /// Adds the samples of `other`.
     pub(super) fn merge(&mut self, other: &Self) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(own, other)| *own += other);
         self.total += other.total;
         self.max = self.max.max(other.max);
     }
 
-    /// How many were counted.
+    /// Returns the number of samples.
     pub(super) fn total(&self) -> u64 {
         self.total
     }
 
-    /// The longest.
+    /// Returns the largest sample.
     pub(super) fn max(&self) -> Duration {
         self.max
     }
 
-    /// The latency that so many percent did not exceed.
+    /// Returns the latency that `percent` percent of the samples did not exceed.
     pub(super) fn percentile(&self, percent: f64) -> Duration {
         let wanted = (self.total as f64 * percent / 100.0).ceil() as u64;
         let mut seen = 0;
@@ -63,7 +63,7 @@ fn bucket(value: u64) -> usize {
     if value < STEPS {
         return value as usize;
     }
-    // The leading one and the five bits below it.
+    // The highest set bit and the five bits below it select the bucket.
     let shift = u64::from(value.ilog2()) - u64::from(STEPS.ilog2());
     ((shift + 1) * STEPS + (value >> shift) - STEPS) as usize
 }

@@ -1,6 +1,7 @@
-//! `shimai import`: files of other tools in, ours out. Nothing that runs is touched, and nothing is written if a part is not understood.
+//! `shimai import`: converts the configuration files of other tools. It changes nothing that is running, and without
+//! `--partial` writes nothing if a part cannot be converted.
 //!
-//! Not here: what the files mean (`config`, `cluster::words::foreign`).
+//! The formats are interpreted in `config` and `cluster::words::foreign`.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -17,7 +18,7 @@ use crate::config::{Config, MemoryFiles, lint_foreign};
 use crate::io::files;
 use crate::manager::agents::Host;
 
-/// Exit code: something is not understood.
+/// Exit code: part of the input cannot be converted.
 const EXIT_CONFIGURATION: u8 = 10;
 
 /// Options of `import`.
@@ -136,7 +137,7 @@ fn name_devices(config: &Config, importer: &mut Importer) {
     }
 }
 
-/// Never over a file that is there, which may be the one that was read. Both may have secrets.
+/// Writes a new file with mode 0600, because it may contain secrets. Never overwrites a file, which could be the input.
 fn write(folder: &Path, name: &str, text: &str) -> std::io::Result<()> {
     fs::create_dir_all(folder)?;
     File::options().write(true).create_new(true).mode(0o600).open(folder.join(name))?.write_all(text.as_bytes())

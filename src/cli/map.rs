@@ -1,14 +1,15 @@
-//! `map`: a volume of other machines as `/dev/nbdN`, which stays through moves and failovers. No data passes through this process.
+//! `map`: attaches a remote volume as `/dev/nbdN`, and keeps the device working through moves and failovers. No data
+//! passes through this process.
 //!
 //! ```text
-//!   open the export ─▶ offer it to the kernel, again and again ─▶ it is hung up on ─▶ open the export …
+//!   open the export ─▶ offer the socket to the kernel repeatedly ─▶ the connection closes ─▶ open the export …
 //! ```
 //!
-//! The kernel does not say whether it has taken an offer, hence the repetition. So a `map` that is started anew simply carries on: its
-//! connection is the spare of the one that the kernel has.
+//! The offer is repeated because the kernel does not report whether it took the socket. A restarted `map` therefore
+//! simply continues: its connection is a spare for the one that the kernel has.
 //!
-//! Invariants: a device never gets an export of another name, or a smaller one; the kernel uses connections in the order in which they
-//! were opened, so the server can end those that it has left, whose writes could overwrite later ones.
+//! Invariants: a device never gets an export with another name or a smaller size. The kernel uses connections in the
+//! order in which they were opened, so the server can close abandoned ones, whose writes could overwrite later data.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -28,13 +29,14 @@ use crate::io::nbd_device::{NbdDevice, Opened, become_io_flusher};
 use crate::io::tcp::{self, StreamOptions};
 use crate::nbd::terms::Suffix;
 
-/// With the number of the device it names this client, whichever process keeps it.
+/// The boot ID and the device number identify this client, even across restarts of `map`.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Between two looks at the device and its connection.
+/// The interval between checks of the device and its connection.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A machine that is lost says nothing; the one that has taken its address answers this with a reset.
+/// The TCP keepalive interval. A failed server stays silent, but the node that took over its address answers a probe
+/// with a reset.
 const KEEPALIVE: Duration = Duration::from_secs(2);
-/// A day. The kernel counts in ticks, with 32 bits.
+/// The largest timeout, one day. The kernel stores timeouts as 32-bit tick counts.
 const SECONDS_MAX: u64 = 86_400;
 
 /// Options of `map`.
@@ -68,7 +70,7 @@ fn index(device: &str) -> Result<u32, &'static str> {
         .ok_or("expected /dev/nbd0 to /dev/nbd65535")
 }
 
-/// Runs until the device is taken away.
+/// Runs `map`: connects the device, and reconnects it until it is removed.
 pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
     let address = address(options, fs::read_to_string(BOOT_ID).context(BOOT_ID)?.trim())?;
     let device = NbdDevice {
@@ -79,7 +81,7 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
     };
     let _only_one = lock(&device)?;
     become_io_flusher();
-    // The device outlives the terminal at which it was made.
+    // The device must outlive the terminal from which it was created.
     SigSet::from(Signal::SIGHUP).thread_block()?;
     let mut first = None;
     if device.bytes().is_none() {
@@ -110,7 +112,8 @@ fn lock(device: &NbdDevice) -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// A refusal is waited out as silence is: it is what a node says until it is promoted.
+/// Opens the export, retrying until the timeout `patience`. Refusals are retried too, because a node refuses clients
+/// until it is promoted.
 fn open_first(address: &Address, device: &NbdDevice, patience: Duration) -> anyhow::Result<Opened> {
     let (begun, mut said) = (Instant::now(), String::new());
     loop {
@@ -121,7 +124,8 @@ fn open_first(address: &Address, device: &NbdDevice, patience: Duration) -> anyh
     }
 }
 
-/// Nothing but the end of the device ends this: without it the next failover would be an I/O error.
+/// Keeps the device connected until it is removed. No error ends this loop, or the next failover would cause I/O
+/// errors.
 fn keep(address: &Address, device: &NbdDevice, mut opened: Option<Opened>) {
     let mut said = String::new();
     while let Some(bytes) = device.bytes() {
@@ -143,13 +147,14 @@ fn tell_and_pause(device: &NbdDevice, said: &mut String, news: String) {
 }
 
 fn tend(address: &Address, device: &NbdDevice, bytes: u64, opened: &mut Option<Opened>) -> anyhow::Result<()> {
-    // The pause that follows lets a device go that is being taken away.
+    // Returning an error here causes a pause, which lets a device that is being removed disappear.
     ensure!(opened.take_if(|it| is_hung_up(it)).is_none(), "the connection to the NBD server broke");
     let opened = match opened {
         Some(opened) => opened,
         None => opened.insert(open(address, device, bytes)?),
     };
-    // Opening takes time, and the driver does not guard a device that somebody has made since without naming a backend.
+    // Check the device again: opening takes time, and the driver does not protect a device that another program has
+    // since created without a backend name.
     device.bytes().map_or(Ok(()), |_| device.offer(opened)).map_err(|error| refusal(device, error))
 }
 
@@ -159,12 +164,12 @@ fn open(address: &Address, device: &NbdDevice, bytes_min: u64) -> anyhow::Result
     let options =
         StreamOptions { user_timeout: Some(device.io_timeout), keepalive: Some(KEEPALIVE), ..StreamOptions::default() };
     tcp::configure(&opened.socket, &options)?;
-    // What was not sent when the driver lets go of it is never sent.
+    // Discard unsent data when the driver closes the socket, so that it cannot arrive later.
     setsockopt(&opened.socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 }).context("SO_LINGER")?;
     Ok(opened)
 }
 
-/// By either end. What there is to read is the kernel's.
+/// True if either end has shut the connection down. Does not read, because incoming data belongs to the kernel.
 fn is_hung_up(opened: &Opened) -> bool {
     let ends = PollFlags::from_bits_retain(libc::POLLRDHUP);
     poll(&mut [PollFd::new(opened.socket.as_fd(), ends)], PollTimeout::ZERO) == Ok(1)

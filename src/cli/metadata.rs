@@ -1,5 +1,5 @@
-//! Verbs that work on the metadata of disks that are not in use. The lock on the disk keeps a running daemon out of the
-//! way, and us out of its.
+//! Offline commands on the metadata of disks that are not in use. A lock on the disk makes them mutually exclusive with
+//! a running daemon.
 
 use std::fmt::Display;
 use std::io::{Read, Write};
@@ -18,22 +18,23 @@ use crate::metadata::probe::Extent;
 
 /// Exit code: wrong usage.
 const EXIT_USAGE: u8 = 1;
-/// Exit code: it cannot be carried out.
+/// Exit code: the command could not be executed.
 const EXIT_EXECUTION: u8 = 20;
 
-/// One volume's metadata.
+/// The location of one volume's metadata, with the settings that the commands need.
 struct Place {
     /// `RESOURCE/VOLUME`.
     name: String,
     place: MetadataPlace,
     minor: u32,
-    /// How many nodes may need a bitmap of their own.
+    /// The number of peers that may each need a bitmap.
     peers: u32,
-    /// The peer whose generations are shown.
+    /// The node ID of the peer whose generation identifiers are shown.
     peer: usize,
 }
 
-/// The places that are meant, and what has to be exited with because of others; a volume without a disk has none.
+/// Returns the metadata locations of the target volumes, and the exit code caused by resources that could not be
+/// resolved. Skips diskless volumes.
 fn places(common: &Common, target: &Target) -> anyhow::Result<Result<(Vec<Place>, u8), u8>> {
     let found = match resources(common, target)? {
         Ok(found) => found,
@@ -75,7 +76,7 @@ fn shown(target: &Target) -> String {
     }
 }
 
-/// Does something on each place; the highest exit code counts.
+/// Runs `act` on the metadata of each target volume, and returns the highest exit code.
 fn each<S: Into<Said>>(
     common: &Common,
     target: &Target,
@@ -91,7 +92,7 @@ fn each<S: Into<Said>>(
     Ok(highest)
 }
 
-/// Does something on the only place that is meant.
+/// Runs `act` on the metadata of the target volume. Fails if the target has several volumes.
 fn one<S: Into<Said>>(
     common: &Common,
     target: &Target,
@@ -118,7 +119,7 @@ fn answer(place: &Place, result: Result<impl Into<Said>, OfflineError>) -> u8 {
                     remark!("{}: done, but cannot write the output: {error}", place.name);
                     EXIT_EXECUTION
                 }
-                // Whoever reads has seen enough, but there may be more to do.
+                // Ignore a closed pipe, because more volumes may remain to be processed.
                 _ => 0,
             }
         }
@@ -131,7 +132,7 @@ fn complain(place: &Place, error: &OfflineError) -> u8 {
     let say = |error: &dyn Display| remark!("{name}: {error}");
     say(error);
     match error {
-        // Where there is something, new metadata would be the end of it.
+        // Suggest `create-md` only if no metadata exists, because it would destroy existing metadata.
         OfflineError::NoMetadata { reason, .. } if reason.is_absence() => match old_end(place) {
             Some(bytes) => {
                 remark!("{name}: the disk has grown; its metadata is where it ended at {bytes} bytes");
@@ -163,7 +164,7 @@ fn old_end(place: &Place) -> Option<u64> {
     is_internal.then(|| offline::find_old_end(&place.place.path, Path::new(&state_dir), place.minor)).flatten()
 }
 
-/// `create-md`.
+/// Runs `create-md`.
 pub(super) fn create_md(common: &Common, options: &CreateMd) -> anyhow::Result<u8> {
     let format: Option<Format> = options.format.as_deref().map(str::parse).transpose()?;
     if let (Some(Format::V08), Some(max_peers @ 2..)) = (format, options.max_peers) {
@@ -187,12 +188,12 @@ pub(super) fn create_md(common: &Common, options: &CreateMd) -> anyhow::Result<u
     })
 }
 
-/// `dump-md`.
+/// Runs `dump-md`.
 pub(super) fn dump_md(common: &Common, options: &DumpMd) -> anyhow::Result<u8> {
     each(common, &options.target, |place| offline::dump_md(&place.place, options.force))
 }
 
-/// Standard input is one text: the configuration or what is to be restored.
+/// Refuses `restore-md` if both the configuration and the dump would come from standard input.
 pub(super) fn refuse_two_texts(common: &Common, options: &RestoreMd) -> Result<(), u8> {
     if file_of(options).is_some() || !is_standard_input(common) {
         return Ok(());
@@ -203,17 +204,18 @@ pub(super) fn refuse_two_texts(common: &Common, options: &RestoreMd) -> Result<(
     Err(EXIT_USAGE)
 }
 
-/// Where the text is; `None` is standard input.
+/// Returns the path of the dump, or `None` for standard input.
 fn file_of(options: &RestoreMd) -> Option<&Path> {
     options.file.as_deref().filter(|path| path.as_os_str() != "-")
 }
 
-/// `restore-md`: one volume, one text.
+/// Runs `restore-md`, which restores one volume from one dump.
 pub(super) fn restore_md(common: &Common, options: &RestoreMd) -> anyhow::Result<u8> {
     one(common, &options.target, |place| {
         let restore = |text: &str| offline::restore_md(&place.place, text, options.force);
         match file_of(options) {
-            // The text of a large bitmap is larger than that: it is not copied into memory to be read once.
+            // The dump of a large bitmap is even larger than the bitmap, so map the file instead of copying it into
+            // memory.
             Some(path) if path.is_file() => {
                 let file = MappedFile::open(path).with_context(|| format!("cannot read {}", path.display()))?;
                 let text =
@@ -233,12 +235,12 @@ pub(super) fn restore_md(common: &Common, options: &RestoreMd) -> anyhow::Result
     })
 }
 
-/// `set-gi`.
+/// Runs `set-gi`.
 pub(super) fn set_gi(common: &Common, options: &SetGi) -> anyhow::Result<u8> {
     one(common, &options.target, |place| Ok(offline::set_gi(&place.place, place.peer, &options.line)))
 }
 
-/// `wipe-md`: only when told twice, since nothing brings it back.
+/// Runs `wipe-md`. It requires `--force` because it cannot be undone.
 pub(super) fn wipe_md(common: &Common, options: &Forced) -> anyhow::Result<u8> {
     if !options.force {
         let target = shown(&options.target);
@@ -249,29 +251,29 @@ pub(super) fn wipe_md(common: &Common, options: &Forced) -> anyhow::Result<u8> {
     each(common, &options.target, |place| offline::wipe_md(&place.place))
 }
 
-/// `apply-al`.
+/// Runs `apply-al`.
 pub(super) fn apply_al(common: &Common, target: &Target) -> anyhow::Result<u8> {
     each(common, target, |place| offline::apply_al_md(&place.place))
 }
 
-/// `check-resize`.
+/// Runs `check-resize`.
 pub(super) fn check_resize(common: &Common, options: &CheckResize) -> anyhow::Result<u8> {
     each(common, &options.target, |place| {
         offline::check_resize(&place.place, &options.state_dir, place.minor, options.forget)
     })
 }
 
-/// `show-gi` of disks that no daemon has.
+/// Runs `show-gi` on disks that no daemon has attached.
 pub(super) fn show_gi(common: &Common, target: &Target) -> anyhow::Result<u8> {
     each(common, target, |place| offline::show_gi(&place.place, place.peer))
 }
 
-/// `get-gi` of disks that no daemon has.
+/// Runs `get-gi` on disks that no daemon has attached.
 pub(super) fn get_gi(common: &Common, target: &Target) -> anyhow::Result<u8> {
     each(common, target, |place| offline::get_gi(&place.place, place.peer))
 }
 
-/// `outdate` of disks that no daemon has.
+/// Runs `outdate` on disks that no daemon has attached.
 pub(super) fn outdate(common: &Common, target: &Target) -> anyhow::Result<u8> {
     each(common, target, |place| offline::outdate(&place.place))
 }

@@ -1,20 +1,21 @@
-//! The command line: what an administrator types, and what comes back.
+//! The `shimai` command-line tool.
 //!
-//! A command is parsed (`arguments`), becomes one request to the daemon (`client`), and its answer is printed
-//! (`administer`); what takes long shows where it stands (`progress`). Work on the metadata of a disk that is not in use
-//! (`metadata`) and on the configuration (`configuration`) is done here, without the daemon. `backup`, `demo`, `bench` and `drill` are
-//! NBD clients like any other (`nbd`); `simulate` asks the scheduler (`cluster`) about a file. Under the names `drbdadm` and `drbdsetup` the program answers as these do (`tools`).
+//! A command is parsed (`arguments`) and sent to the daemon as one request (`client`), and the reply is printed
+//! (`administer`). Long operations show their progress (`progress`). Commands on offline metadata (`metadata`) and on
+//! the configuration (`configuration`) run without the daemon. `backup`, `demo`, `bench` and `drill` are ordinary NBD
+//! clients (`nbd`). `simulate` runs the scheduler (`cluster`) on a file. Invoked as `drbdadm` or `drbdsetup`, the
+//! program emulates those tools (`tools`).
 //!
-//! Not here: what a command does to a running resource (`daemon`, `replica`), what messages look like (`control`).
+//! A command's effect on a running resource is in `daemon` and `replica`, and the message formats are in `control`.
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "whoever reads may be gone: `tell!` and `remark!` go on")]
 
-/// A line of the answer, for people.
+/// Prints a translated line to standard output, ignoring write errors.
 macro_rules! tell {
     ($($words:tt)*) => { emit!("{}", $crate::cli::language::translated(&format!($($words)*))) };
 }
 
-/// A line of the answer that is the same in every language.
+/// Prints an untranslated line to standard output, ignoring write errors.
 macro_rules! emit {
     ($($words:tt)*) => {{
         use std::io::Write as _;
@@ -22,7 +23,7 @@ macro_rules! emit {
     }};
 }
 
-/// A line beside the answer.
+/// Prints a translated line to standard error, ignoring write errors.
 macro_rules! remark {
     ($($words:tt)*) => {{
         use std::io::Write as _;

@@ -1,7 +1,7 @@
-//! `status --watch`: the status, drawn anew whenever it is another one.
+//! `status --watch`: redraws the status whenever it changes.
 //!
-//! It outlasts the daemon, and says so meanwhile: an old picture must not be taken for the present. The terminal's modes are not
-//! changed, so there is nothing to restore however it ends.
+//! It keeps running while the daemon is down and shows an error meanwhile, so that a stale status is not mistaken for
+//! the current one. It does not change terminal modes, so nothing needs restoring on exit.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -13,16 +13,16 @@ use super::language::translated;
 use crate::control::{Request, Response};
 use crate::io::{clock, date::date};
 
-/// How often the daemon is asked.
+/// The interval for polling the daemon.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// For how long a picture stays that the daemon does not confirm, unless `--timeout` says it.
+/// The default timeout for a status request, which limits how long a stale status stays on screen.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// To the upper left corner, and away with all that is below.
+/// The escape sequence that moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// Ends only when nobody reads any more.
+/// Runs `status --watch`. Returns only if writing to standard output fails.
 pub(super) fn watch(arguments: &Arguments, request: &Request) -> anyhow::Result<u8> {
     let (mut out, mut shown) = (io::stdout(), None);
     loop {

@@ -1,5 +1,6 @@
-//! Targets that `drbdadm` reads besides: `minor-N`, the volume that has that minor number on this node, and `RESOURCE:PEER`,
-//! what a resource has to do with one peer. Since a resource has one, that is the resource, if the peer is the right one.
+//! The additional target forms of `drbdadm`. `minor-N` is the volume with that minor number on this node.
+//! `RESOURCE:PEER` is a resource's connection to one peer; a resource has only one, so this means the resource if the
+//! peer name matches.
 
 use super::arguments::{Common, Target};
 use super::configuration;
@@ -8,7 +9,8 @@ use crate::config::Config;
 /// Exit code: there is no such volume.
 const EXIT_USAGE: u8 = 1;
 
-/// The target in the usual form; the exit code if there is no such minor number or peer, which has been said.
+/// Converts a target to `RESOURCE[/VOLUME]`. For an unknown minor number or peer, prints an error and returns the exit
+/// code.
 pub(super) fn plain(common: &Common, target: Target) -> anyhow::Result<Result<Target, u8>> {
     if target.resource.as_deref().is_some_and(|name| name.contains(':')) {
         let node = configuration::node(common)?;
@@ -32,7 +34,7 @@ pub(super) fn plain(common: &Common, target: Target) -> anyhow::Result<Result<Ta
     }))
 }
 
-/// `RESOURCE:PEER` as the resource; a resource may be called like that, and is meant then.
+/// Resolves `RESOURCE:PEER` to the resource. A resource with exactly that name takes precedence.
 fn of_peer(config: &Config, node: &str, target: Target) -> Result<Target, String> {
     let Some((name, peer)) = target.resource.as_deref().and_then(|name| name.rsplit_once(':')) else {
         return Ok(target);
@@ -52,7 +54,7 @@ fn minor(name: &str) -> Option<u32> {
     name.strip_prefix("minor-")?.parse().ok()
 }
 
-/// A resource may be called like that, and is meant then.
+/// Finds the volume with this minor number on `node`. A resource literally named `minor-N` takes precedence.
 fn found(config: &Config, node: &str, minor: u32, target: &Target) -> Option<Target> {
     if target.resource.as_deref().is_some_and(|name| config.lookup(name).is_some()) {
         return Some(target.clone());

@@ -1,4 +1,4 @@
-//! A connection to an NBD server: the protocol's machine and a socket that never blocks, in one loop.
+//! An NBD client connection, which drives the protocol state machine over a non-blocking socket.
 
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -21,27 +21,27 @@ use crate::nbd::negotiation::NameError;
 use crate::nbd::uri;
 use crate::nbd::wire::STRING_BYTES_MAX;
 
-/// What one receive takes at most.
+/// The size of the general receive buffer.
 const RECEIVE_BYTES: usize = 256 << 10;
-/// Data from this length on is received in the place where it stays.
+/// A payload of at least this size is received directly into its final buffer.
 const LONG_BYTES: usize = 64 << 10;
-/// What is asked for behind such data: the next is likely to be long, too.
+/// The receive size after a long payload. It is small because the next payload is likely to be long too.
 const BEHIND_LONG_BYTES: usize = 4 << 10;
 /// How long opening an export may take.
 const OPEN_PATIENCE: Duration = Duration::from_secs(10);
-/// How long the first attempt to connect may take; each further one twice as long.
+/// The timeout of the first connection attempt. It doubles with each retry.
 const FIRST_KNOCK: Duration = Duration::from_millis(300);
-/// NBD's own port.
+/// The default NBD port.
 const PORT: u16 = 10809;
 
-/// Where an export is.
+/// The address of an NBD export: its server and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) place: Place,
     pub(super) export: String,
 }
 
-/// A server.
+/// The socket address of an NBD server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     Unix(PathBuf),
@@ -52,7 +52,7 @@ pub(super) enum Place {
 impl FromStr for Address {
     type Err = anyhow::Error;
 
-    /// `nbd://HOST[:PORT]/EXPORT` or `nbd+unix:///EXPORT?socket=PATH`.
+    /// Parses `nbd://HOST[:PORT]/EXPORT` or `nbd+unix:///EXPORT?socket=PATH`.
     fn from_str(text: &str) -> anyhow::Result<Self> {
         if let Some(rest) = text.strip_prefix("nbd+unix://") {
             let (export, socket) = rest.split_once("?socket=").context("expected nbd+unix:///EXPORT?socket=PATH")?;
@@ -77,16 +77,16 @@ fn unescaped(part: &str) -> anyhow::Result<String> {
         .with_context(|| format!("invalid URI component {part:?}: % must be followed by two hexadecimal digits"))
 }
 
-/// An open export.
+/// A client connection to an open NBD export.
 pub(super) struct Connection {
     socket: OwnedFd,
     client: Client,
     out: BytesMut,
     buffer: Box<[u8]>,
-    /// How much of it the next receive uses.
+    /// The number of bytes of `buffer` that the next receive may use.
     wanted: usize,
     pool: BufferPool,
-    /// Long data, and how much of it has come.
+    /// The buffer of a partly received long payload, and the number of bytes received.
     long: Option<(AlignedBuffer, usize)>,
     events: Vec<ClientEvent>,
     /// Size of the export.
@@ -100,12 +100,12 @@ impl Connection {
         Self::open_within(address, OPEN_PATIENCE)
     }
 
-    /// The same, for who has less patience.
+    /// Opens an export, with the timeout `patience`.
     pub(super) fn open_within(address: &Address, patience: Duration) -> anyhow::Result<Self> {
         Self::negotiate(address, Replies::Structured(None), patience)
     }
 
-    /// The same, for who will ask for block status.
+    /// Opens an export, and negotiates the metadata `context` for block status queries.
     pub(super) fn open_with(address: &Address, context: &str) -> anyhow::Result<Self> {
         Self::negotiate(address, Replies::Structured(Some(context)), OPEN_PATIENCE)
     }
@@ -153,12 +153,13 @@ impl Connection {
         }
     }
 
-    /// Where requests are encoded: the machine, and what is to be sent.
+    /// Returns the protocol state machine and the send buffer, for encoding requests.
     pub(super) fn requests(&mut self) -> (&mut Client, &mut BytesMut) {
         (&mut self.client, &mut self.out)
     }
 
-    /// Sends what can be sent and receives what is there; waits for at most `patience` if there is neither.
+    /// Sends queued requests and returns the events received. Returns none if the socket stays idle for the timeout
+    /// `patience`.
     pub(super) fn exchange(&mut self, patience: Duration) -> anyhow::Result<Vec<ClientEvent>> {
         let mut has_waited = false;
         loop {
@@ -193,7 +194,7 @@ impl Connection {
         Ok(())
     }
 
-    /// True if something arrived.
+    /// Receives once without blocking. Returns true if data arrived.
     fn receive(&mut self) -> anyhow::Result<bool> {
         if self.long.is_none()
             && let Some((come, whole)) = self.client.take_unfinished(LONG_BYTES)
@@ -218,7 +219,7 @@ impl Connection {
         Ok(true)
     }
 
-    /// True if the patience is used up.
+    /// Waits until the socket is ready. Returns true on a timeout.
     fn wait(&self, patience: Duration) -> anyhow::Result<bool> {
         let mut wanted = PollFlags::POLLIN;
         wanted.set(PollFlags::POLLOUT, !self.out.is_empty());
@@ -230,15 +231,15 @@ impl Connection {
         }
     }
 
-    /// Tells the server that this is the end.
+    /// Sends the disconnect command and closes the connection.
     pub(super) fn close(mut self) {
         self.client.disconnect(&mut self.out);
         let _ = self.send();
     }
 }
 
-/// Connects as soon as somebody is there. The kernel sends what was lost again after a second only, and an address that moves to
-/// another host may be there earlier.
+/// Connects over TCP, retrying with short timeouts. The kernel retransmits a lost SYN only after a second, and a moving
+/// virtual IP may be reachable sooner.
 pub(super) fn connect_tcp(host: &str, port: u16, patience: Duration) -> anyhow::Result<TcpStream> {
     let mut addresses = (host, port).to_socket_addrs().with_context(|| format!("{host} has no address"))?;
     let address = addresses.next().with_context(|| format!("{host} has no address"))?;

@@ -1,4 +1,4 @@
-//! `events2 --poll`: counters make no line by themselves, so whoever wants them asks, with a line `n` on standard input.
+//! `events2 --poll`. Counter changes produce no events, so the caller requests them with a line `n` on standard input.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead};
@@ -8,22 +8,22 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use super::client::{Answer, ClientError, ask};
 use crate::control::{Request, Response};
 
-/// The line that ends what there is.
+/// The line that ends the initial state dump.
 const END_OF_DUMP: &str = "exists -";
 
-/// Lines that wait for whoever reads our output before the daemon's wait too.
+/// The number of lines queued for a slow reader before reading from the daemon blocks.
 const LINES_MAX: usize = 64;
 
-/// What the printing thread waits for.
+/// A message to the printing thread.
 enum Arrived {
-    /// A line of the answer, or what became of it.
+    /// A response from the daemon, or a connection error.
     Line(Result<Response, ClientError>),
-    /// Somebody wants to see the counters.
+    /// Standard input has requested the counters.
     Wanted,
 }
 
-/// The lines of an answer, and between them, when standard input asks, a `change` of each object that looks otherwise than
-/// when it was last asked for. Nothing is asked before all that there is has been told.
+/// Yields the daemon's responses. On each poll request, also yields a `change` line for every object that differs from
+/// the previous poll. Polls are deferred until the initial dump is complete.
 pub(super) fn polled(
     socket: PathBuf,
     request: Request,
@@ -43,7 +43,7 @@ pub(super) fn polled(
     }
 }
 
-/// The answer goes to the printing thread, as far as that reads.
+/// Forwards the daemon's responses to the printing thread, until either side ends.
 fn pass_on(mut answer: Answer, sender: &SyncSender<Arrived>) {
     while let Some(line) = answer.next_response().transpose() {
         let is_last = line.is_err();
@@ -53,7 +53,7 @@ fn pass_on(mut answer: Answer, sender: &SyncSender<Arrived>) {
     }
 }
 
-/// Wishes go to the printing thread, until there is no more input.
+/// Forwards poll requests to the printing thread, until the end of the input.
 fn listen(input: impl BufRead, sender: &SyncSender<Arrived>) {
     for line in input.lines() {
         match line {
@@ -68,7 +68,7 @@ fn listen(input: impl BufRead, sender: &SyncSender<Arrived>) {
     }
 }
 
-/// What there is now, with counters.
+/// Fetches the current state from the daemon, with counters.
 fn look(socket: &Path, request: &Request) -> Result<Vec<String>, ClientError> {
     let mut request = request.clone();
     (request.options.now, request.options.statistics) = (true, true);
@@ -85,7 +85,7 @@ fn look(socket: &Path, request: &Request) -> Result<Vec<String>, ClientError> {
 struct Polled<F> {
     arrived: Receiver<Arrived>,
     look: F,
-    /// What was told when it was last asked for, without its time.
+    /// The lines of the previous poll, without timestamps.
     known: BTreeSet<String>,
     is_told: bool,
     is_wanted: bool,
@@ -118,11 +118,11 @@ impl<F: FnMut() -> Result<Vec<String>, ClientError>> Iterator for Polled<F> {
 }
 
 impl<F: FnMut() -> Result<Vec<String>, ClientError>> Polled<F> {
-    /// Puts what has changed where it is printed from, last line first.
+    /// Polls the daemon, and stores the changed lines in `pending` in reverse order.
     fn look(&mut self) -> Result<(), ClientError> {
         let mut known = BTreeSet::new();
         for line in (self.look)()? {
-            // With a time or without.
+            // The line may start with a timestamp.
             let Some((time, object)) = line.split_once("exists ").filter(|_| !line.ends_with(END_OF_DUMP)) else {
                 continue;
             };
@@ -181,7 +181,7 @@ mod tests {
             "exists -",
             "change resource name:r",
             "change device name:r read:4",
-            // The second wish finds what the first had told, with a time before it.
+            // The second poll prints nothing: only the timestamps differ from the first.
             "change resource name:r role:Primary",
             "change device name:r read:8",
         ];

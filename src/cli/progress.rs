@@ -1,39 +1,39 @@
-//! What takes long shows where it stands: one line that is written over on a terminal, a line now and then elsewhere.
+//! Progress output for long operations: one updating line on a terminal, and occasional lines otherwise.
 
 use std::io::{self, IsTerminal, Write};
 
-/// Characters of the bar.
+/// The width of the progress bar in characters.
 const BAR: usize = 20;
-/// How many percent lie between two lines where nothing can be written over.
+/// The progress, in percent, between two lines when the output is not a terminal.
 const STEP_PERCENT: f64 = 10.0;
 
-/// One thing that takes long.
+/// The current progress of a long operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress<'a> {
     /// What is being done or waited for.
     pub sentence: &'a str,
-    /// 0 to 100.
+    /// The completed share, from 0 to 100.
     pub percent: Option<f64>,
-    /// How fast.
+    /// The current throughput.
     pub rate_bytes_per_s: Option<u64>,
-    /// How much longer.
+    /// The estimated remaining time.
     pub seconds_left: Option<u64>,
 }
 
-/// Where progress goes.
+/// Writes progress updates to a terminal or another stream.
 #[derive(Debug)]
 pub struct ProgressLine<W> {
     out: W,
     is_terminal: bool,
     width: usize,
-    /// The line on the terminal is not ended.
+    /// True while an unterminated progress line is on the terminal.
     is_open: bool,
-    /// What was last written where nothing can be written over.
+    /// The sentence and percentage last written, when the output is not a terminal.
     last: Option<(String, f64)>,
 }
 
 impl ProgressLine<io::Stderr> {
-    /// On standard error, so that output stays clean.
+    /// Creates a progress line on standard error, which keeps standard output clean.
     #[must_use]
     pub fn on_stderr(width: usize) -> Self {
         Self::new(io::stderr(), io::stderr().is_terminal(), width)
@@ -41,12 +41,12 @@ impl ProgressLine<io::Stderr> {
 }
 
 impl<W: Write> ProgressLine<W> {
-    /// On `out`, which is a terminal or not, with so many columns.
+    /// Creates a progress line on `out`, at most `width` columns wide on a terminal.
     pub fn new(out: W, is_terminal: bool, width: usize) -> Self {
         Self { out, is_terminal, width, is_open: false, last: None }
     }
 
-    /// Shows where it stands.
+    /// Displays `progress`.
     pub fn show(&mut self, progress: &Progress<'_>) -> io::Result<()> {
         if self.is_terminal {
             let line = fitted(&rendered(progress), self.width.saturating_sub(1));
@@ -71,7 +71,7 @@ impl<W: Write> ProgressLine<W> {
         Ok(())
     }
 
-    /// Another sentence, or a good deal further.
+    /// True if the sentence changed, or the progress grew by `STEP_PERCENT` since the last line.
     fn is_news(&self, progress: &Progress<'_>) -> bool {
         match &self.last {
             Some((sentence, percent)) if sentence == progress.sentence => {
@@ -82,7 +82,7 @@ impl<W: Write> ProgressLine<W> {
     }
 }
 
-/// What has room of a line. A Japanese character takes two columns.
+/// Truncates `line` to `columns` terminal columns. A Japanese character takes two.
 pub(super) fn fitted(line: &str, columns: usize) -> String {
     let take = |left: &mut usize, character: char| {
         *left = left.checked_sub(unicode_width::UnicodeWidthChar::width(character).unwrap_or(1))?;

@@ -1,6 +1,6 @@
-//! `config save` and `config load`: files are opened here, with the rights and in the folder of who types.
+//! `config save` and `config load`. The CLI opens the files, so the user's permissions and working directory apply.
 //!
-//! Not here: what stands in them (`cluster::words`).
+//! The file format is in `cluster::words`.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::cluster::words::{self, Command, Wish};
 use crate::control::{LINE_BYTES_MAX, encode};
 use crate::io::files;
 
-/// Does it if the words are about a file; then the exit code.
+/// Runs the command and returns its exit code if it saves or loads a file. Otherwise returns `None`.
 pub(super) fn perform(arguments: &Arguments, typed: &[String]) -> anyhow::Result<Option<u8>> {
     match words::read(&Configuration::default(), typed) {
         Ok(Command::Wish(Wish::Save { file, is_xml })) => save(&arguments.common, &file, is_xml).map(Some),

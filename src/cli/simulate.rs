@@ -1,5 +1,5 @@
-//! `simulate`: what the scheduler would do with a cluster that is written down in a file. About the cluster that runs the daemon is
-//! asked.
+//! `simulate --cib`: runs the scheduler on a cluster described in a file. Simulations of the running cluster go to the
+//! daemon.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::cluster::schedule;
 use crate::cluster::status::Moment;
 use crate::io::{clock, files};
 
-/// Exit code: the file says something that is not supported.
+/// Exit code: the file uses an unsupported feature.
 const EXIT_CONFIGURATION: u8 = 10;
 
 /// Options of `simulate`.
@@ -32,7 +32,7 @@ pub struct Simulate {
     pub disk_fail: Vec<String>,
 }
 
-/// What `--help` says.
+/// The long description in `simulate --help`.
 pub(super) const SIMULATE: &str = "\
 Predict the effect of a failure, or compute a plan for a Pacemaker CIB
 
@@ -48,7 +48,7 @@ warning on standard error.
 Exit codes: 0 on success, 10 if the file uses an unsupported feature, 20 if it cannot be read.";
 
 impl Simulate {
-    /// What the daemon is asked.
+    /// Returns the cluster manager command that simulates these failures.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         let kinds = [("--fail", &self.fail), ("--cut", &self.cut), ("--disk-fail", &self.disk_fail)];
@@ -58,7 +58,7 @@ impl Simulate {
     }
 }
 
-/// Reads the file, decides, prints.
+/// Reads the CIB, runs the scheduler and prints the plan.
 pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
     let path = options.cib.as_ref().context("without a file, the daemon runs the simulation")?.to_string_lossy();
     let bytes = if path == "-" { files::read_standard_input() } else { files::read(&path) };
@@ -74,7 +74,7 @@ pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
             return Ok(EXIT_CONFIGURATION);
         }
     };
-    // What has no date is as it is now.
+    // A CIB without a timestamp is evaluated at the current time.
     let now = cib.taken.unwrap_or(now);
     write!(
         std::io::stdout(),

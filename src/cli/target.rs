@@ -3,12 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// What a command is about: `RESOURCE`, `RESOURCE/VOLUME` or `all`.
+/// The target of a command: `RESOURCE`, `RESOURCE/VOLUME` or `all`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// `None` is all of them.
+    /// The resource name, or `None` for all resources.
     pub resource: Option<String>,
-    /// `None` is all of the resource's.
+    /// The volume number, or `None` for all volumes of the resource.
     pub volume: Option<u16>,
 }
 

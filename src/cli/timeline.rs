@@ -1,8 +1,7 @@
-//! `shimai timeline`: what has happened to the cluster, so far and from now on.
+//! `shimai timeline`: prints past cluster events and follows new ones.
 //!
-//! The daemon has the story as values. Words, language and time are made here, where somebody reads them.
-//!
-//! Not here: the phrases (`cluster::timeline`).
+//! The daemon sends the events as structured values. The CLI formats them, in the user's language, with the phrases in
+//! `cluster::timeline`.
 
 use std::io::Write;
 use std::time::Duration;
@@ -21,13 +20,13 @@ use crate::control::Response;
 use crate::io::{clock, date::date};
 use crate::model::text::single_line;
 
-/// Exit code: the words mean nothing.
+/// Exit code: invalid arguments.
 const EXIT_USAGE: u8 = 1;
 
-/// How often is asked whether something has happened.
+/// The interval for polling new events.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Tells it; the exit code.
+/// Runs `timeline` and returns the exit code.
 pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> {
     let Telling { mut after, since, language, is_once, is_json, has_causes } =
         match words::read(&Configuration::default(), typed) {
@@ -68,7 +67,7 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
     }
 }
 
-/// What has happened after that; or what the daemon says instead.
+/// Fetches the events whose number is greater than `after`, or the daemon's failure response.
 fn news(common: &Common, after: u64) -> anyhow::Result<Result<Vec<Happening>, Response>> {
     match manager_says(&common.socket(), ["timeline", "--after", &after.to_string()], common.deadline(false))? {
         Ok(text) => Ok(Ok(serde_json::from_str(&text).context("shimaid sent an unexpected reply")?)),

@@ -1,4 +1,5 @@
-//! Commands that make something of the daemon's report: `check`, `top`, `runbook`, `snmp`. Those that go on outlast the daemon.
+//! The commands built on the daemon's report: `check`, `top`, `runbook` and `snmp`. The long-running ones keep running
+//! while the daemon is down.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -20,9 +21,9 @@ use crate::watch::check::{Check, NAMES, Scope, lag_bytes, objection};
 use crate::watch::screen::Screen;
 use crate::watch::{Report, runbook, snmp};
 
-/// A little more than the daemon waits for a resource.
+/// The timeout for a report. It is slightly longer than the daemon waits for a resource.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two looks for people, and for keepalived.
+/// The polling intervals: `LOOK` for `top` and SNMP, and `TRACK` for keepalived's track file.
 const LOOK: Duration = Duration::from_secs(1);
 const TRACK: Duration = Duration::from_millis(250);
 
@@ -96,7 +97,7 @@ fn track(path: &Path, ask: impl Fn() -> Option<String>) -> anyhow::Result<u8> {
     loop {
         let why = ask();
         let value: &[u8] = if why.is_some() { b"1\n" } else { b"0\n" };
-        // keepalived may have written it, too.
+        // Compare with the file itself, because keepalived may have written it too.
         if !std::fs::read(path).is_ok_and(|found| found == value) {
             files::replace(path, value).with_context(|| format!("cannot write {}", path.display()))?;
             tell!("{}", why.as_deref().unwrap_or("ok"));
@@ -105,7 +106,7 @@ fn track(path: &Path, ask: impl Fn() -> Option<String>) -> anyhow::Result<u8> {
     }
 }
 
-/// The terminal's modes are not changed, so there is nothing to restore however it ends.
+/// Runs `top`. It does not change terminal modes, so nothing needs restoring on exit.
 fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
     let (mut out, mut screen) = (io::stdout(), Screen::default());
     loop {
@@ -142,7 +143,7 @@ fn wrapped(mut line: &str, columns: usize) -> Vec<String> {
     }
 }
 
-/// A walk is many questions, and gets one report.
+/// Serves snmpd's `pass_persist` protocol. The report is cached briefly, so that the many requests of a walk share one.
 fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
     let (mut lines, mut known) = (io::stdin().lines().map_while(Result::ok), None::<(Option<Report>, Instant)>);
     while let Some(verb) = lines.next() {

@@ -1,4 +1,4 @@
-//! Rules about the whole configuration: what must be unique, what must exist, what hosts must agree on.
+//! Validates a whole configuration: uniqueness, references, and agreement between hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,11 @@ use super::syntax::{
 };
 use super::value::Address;
 
-/// Two for each of the 32 nodes that DRBD allows. Each is compared with each, for every volume.
+/// The limit on host names per resource: two for each of DRBD's 32 nodes. The checks compare all pairs, for every
+/// volume.
 const HOST_NAMES_MAX: usize = 64;
 
-/// All faults of a document whose single values are right.
+/// Returns all errors of a document whose individual values are already valid.
 pub(super) fn document(document: &Document) -> Vec<ConfigError> {
     let resources = document.resources.iter().map(|resource| resource.name.as_str()).collect();
     let mut checker = Checker { errors: Vec::new(), used: BTreeMap::new(), addresses: BTreeMap::new(), resources };
@@ -26,7 +27,7 @@ pub(super) fn document(document: &Document) -> Vec<ConfigError> {
     checker.errors
 }
 
-/// The volumes of a host: its own settings over those all hosts share, by number.
+/// Returns a host's volumes in number order, with its own settings overriding the resource's shared ones.
 pub(super) fn volumes_of(resource: &ResourceConfig, host: &HostConfig) -> Vec<VolumeConfig> {
     let mut volumes: BTreeMap<u16, VolumeConfig> = BTreeMap::new();
     for shared in &resource.volumes {
@@ -47,19 +48,19 @@ pub(super) fn volumes_of(resource: &ResourceConfig, host: &HostConfig) -> Vec<Vo
     volumes.into_values().collect()
 }
 
-/// Who uses an address.
+/// The resource and host that use an address, and where it is written.
 #[derive(Clone, Copy)]
 struct AddressUse<'a> {
     resource: &'a ResourceConfig,
     host: &'a HostConfig,
     place: &'a Place,
-    /// Only the proxy on the host's own side speaks to it.
+    /// True if only the host's local proxy connects to this address.
     is_proxied: bool,
 }
 
 struct Checker<'a> {
     errors: Vec<ConfigError>,
-    /// Host and thing to its first user.
+    /// Maps a host and a device, disk or minor to its first user and that user's position.
     used: BTreeMap<(String, String), (String, Place)>,
     addresses: BTreeMap<Address, Vec<AddressUse<'a>>>,
     /// The names of all resources.
@@ -111,7 +112,7 @@ impl<'a> Checker<'a> {
         self.connections(resource);
     }
 
-    /// What a host must have because of the others.
+    /// Checks that a host has a node ID if other hosts do, and an address if a connection needs it.
     fn needs(&mut self, resource: &ResourceConfig, host: &HostConfig) {
         let owner = || format!("host {} of resource {}", host.name(), resource.name);
         let is_numbered = resource.hosts.iter().any(|other| other.node_id.is_some());
@@ -127,7 +128,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// An address belongs to one resource, and there to one host; behind proxies, hosts of one resource may have the same.
+    /// Checks that an address belongs to one resource and one host. Hosts behind proxies may share an address.
     fn address(&mut self, address: &Address, new: AddressUse<'a>) {
         let is_loopback = address.ip().is_some_and(|ip| ip.is_loopback());
         let users = self.addresses.entry(address.clone()).or_default();
@@ -184,11 +185,11 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Notes what a volume uses on a host.
+    /// Records the minor, device and disks that a volume uses on a host, and reports conflicts.
     fn volume_uses(&mut self, host: &str, volume: &VolumeConfig, user: &str) {
         if let Some(device) = &volume.device {
             self.uses(host, format!("minor {}", device.minor), user, &device.place);
-            // A name that ends in its minor is no second thing.
+            // The name `/dev/drbdMINOR` is already covered by the minor check.
             if let Some(name) = device.name.as_ref().filter(|name| **name != format!("/dev/drbd{}", device.minor)) {
                 self.uses(host, format!("device {name}"), user, &device.place);
             }
@@ -219,7 +220,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// All hosts have the same volumes.
+    /// Checks that all hosts have the same volumes.
     fn same_volumes(&mut self, resource: &ResourceConfig) {
         let Some((first, others)) = resource.hosts.split_first() else { return };
         let expected = volumes_of(resource, first);

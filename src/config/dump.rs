@@ -1,4 +1,4 @@
-//! The configuration as text again, in the shape people know from `drbdadm dump`. What it prints reads back as itself.
+//! Prints a configuration in the format of `drbdadm dump`. The output parses back to the same configuration.
 
 use super::lexer::{WORD_LIMIT, is_word_byte};
 use super::options::{Kind, Section};
@@ -7,7 +7,7 @@ use super::syntax::{
     Proxy, ResourceConfig, Sections, VolumeConfig,
 };
 
-/// All of a document. `describe` gives the comment above a resource.
+/// Prints a whole document. `describe` returns the comment above each resource.
 pub(super) fn document(document: &Document, main_file: &str, describe: impl Fn(&ResourceConfig) -> String) -> String {
     let mut printer = Printer { text: format!("# {main_file}\n"), depth: 0 };
     if let Some(global) = &document.global {
@@ -26,7 +26,7 @@ pub(super) fn document(document: &Document, main_file: &str, describe: impl Fn(&
     printer.text
 }
 
-/// A word as it must be written.
+/// Quotes and escapes `word` if the syntax requires it.
 pub(super) fn quoted(word: &str) -> String {
     if !word.is_empty() && word.len() <= WORD_LIMIT && word.bytes().all(is_word_byte) {
         return word.to_owned();
@@ -34,7 +34,7 @@ pub(super) fn quoted(word: &str) -> String {
     format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// A name as it must be written: without quotes, digits are a number.
+/// Quotes a name if needed. An all-digit name needs quotes, or it would parse as a number.
 pub(super) fn named(name: &str) -> String {
     let is_number = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { format!("\"{name}\"") } else { quoted(name) }
@@ -60,7 +60,7 @@ impl Printer {
         self.text.push('\n');
     }
 
-    /// A setting, its value in a column of its own.
+    /// Prints a setting, with its value aligned in a column.
     fn setting(&mut self, name: &str, value: &str) {
         let width = 20_usize.saturating_sub(self.depth * 4).max(16);
         self.line(&format!("{name:width$} {value};"));
@@ -86,7 +86,7 @@ impl Printer {
         }
     }
 
-    /// The tools print global options in an order of their own.
+    /// Prints the global options in the order that DRBD's tools use.
     fn global(&mut self, options: &Options) {
         let order = ["disable-ip-verification", "minor-count", "dialog-refresh", "usage-count"];
         let rank = |name| order.iter().position(|other| *other == name).unwrap_or(order.len());

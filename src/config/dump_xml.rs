@@ -1,8 +1,8 @@
-//! The configuration as XML, byte for byte as `drbdadm dump-xml` of DRBD 9 prints it: other tools read that.
+//! Prints a configuration as XML, byte for byte like `drbdadm dump-xml` of DRBD 9, because other tools parse it.
 //!
-//! Unlike the text it says what follows from what is written: every host has all of its volumes, every pair of hosts its
-//! connection with both addresses. It is not read back. Two things differ from the tool's: a template is an element that
-//! is closed, so that what has one is XML too, and options that are ours alone are there.
+//! Unlike the text dump, it includes derived values: every host lists all its volumes, and every pair of hosts has its
+//! connection with both addresses. shimai never reads it back. It differs from `drbdadm` in two ways: the template
+//! element is closed, so that the XML is well-formed, and shimai's own options are included.
 
 use super::check::volumes_of;
 use super::options::{Section, Settable};
@@ -14,13 +14,13 @@ use super::syntax::{
 use super::value::Address;
 use crate::model::text::xml as escaped;
 
-/// Options that the tool reads and forgets.
+/// The options that `drbdadm` parses but omits from the XML.
 const FORGOTTEN: [&str; 2] = ["become-primary-on", "stacked-timeouts"];
-/// Of the global section only these are printed, in this order; the second word is what holds the value.
+/// The global options that are printed, in this order, each with the attribute that holds its value.
 const GLOBAL: [(&str, &str); 3] =
     [("disable-ip-verification", ""), ("minor-count", "count"), ("dialog-refresh", "refresh")];
 
-/// All of a document.
+/// Prints a whole document as XML.
 pub(super) fn document(document: &Document, main_file: &str) -> String {
     let mut printer = Printer::new(document);
     printer.element("config", &[("file", main_file)], |printer| {
@@ -35,7 +35,7 @@ pub(super) fn document(document: &Document, main_file: &str) -> String {
     printer.text
 }
 
-/// One resource, as `node` sees it: its own connections there bear the name of the peer.
+/// Prints one resource as XML from the view of `node`, whose connections are labelled with the peer's name.
 pub(super) fn resource(document: &Document, resource: &ResourceConfig, node: &str) -> String {
     let mut printer = Printer::new(document);
     printer.resource(resource, Some(node));
@@ -48,10 +48,10 @@ struct Printer<'a> {
     depth: usize,
 }
 
-/// A connection with all that it needs.
+/// A written or implied connection, ready for printing.
 struct Connection {
     written: ConnectionConfig,
-    /// The peer, where it is one of the node that asks.
+    /// The peer's name, if the connection belongs to the node for which the XML is printed.
     peer: Option<String>,
 }
 
@@ -98,7 +98,7 @@ impl<'a> Printer<'a> {
 
     fn section(&mut self, name: &str, options: &Options) {
         let mut kept: Vec<_> = options.0.iter().filter(|line| !FORGOTTEN.contains(&line.spec.name)).collect();
-        // Options that 9 has for each peer stand behind those of the disk.
+        // DRBD 9 prints the peer-device options after the disk options.
         let is_of_peer = |line: &&OptionLine| Settable::PeerDevice.specs().any(|spec| spec == line.spec);
         kept.sort_by_key(is_of_peer);
         if !kept.is_empty() {
@@ -146,7 +146,7 @@ impl<'a> Printer<'a> {
         });
     }
 
-    /// The names of a host. A stacked one is wherever the resource below it is.
+    /// Returns a host's names. A stacked host has those of the lower resource's hosts.
     fn names(&self, host: &HostConfig) -> Vec<String> {
         match &host.kind {
             HostKind::On(names) => names.clone(),
@@ -164,7 +164,7 @@ impl<'a> Printer<'a> {
         self.element("host", &[name], |printer| {
             printer.section("options", &host.options);
             for mut volume in volumes_of(resource, host) {
-                // The tool forgets the options of volumes that all hosts share.
+                // `drbdadm` omits the options of volumes that all hosts share.
                 let own = host.volumes.iter().find(|own| own.number == volume.number);
                 volume.disk_options = own.map(|own| own.disk_options.clone()).unwrap_or_default();
                 printer.volume(&volume, &host.kind);
@@ -184,7 +184,7 @@ impl<'a> Printer<'a> {
             }
             let is_stacked = matches!(host, HostKind::Stacked(_));
             if volume.disk.is_some() || is_stacked {
-                // That of a stacked volume is the device below it, which the tool does not name.
+                // A stacked volume's disk is the lower device, which `drbdadm` does not name.
                 let disk = volume.disk.as_ref().map_or("", |disk| disk.value.as_str());
                 printer.line(&with_text("disk", &[], disk));
             }
@@ -200,7 +200,8 @@ impl<'a> Printer<'a> {
         });
     }
 
-    /// Those that are written, then those of meshes, or the only possible one of two hosts.
+    /// Returns the explicit connections, then those of meshes. If there are none, returns the implied connection of two
+    /// hosts.
     fn connections(&self, resource: &ResourceConfig, node: Option<&str>) -> Vec<Connection> {
         let mut found = resource.connections.clone();
         for mesh in &resource.meshes {
@@ -208,7 +209,7 @@ impl<'a> Printer<'a> {
             for (at, one) in names.iter().enumerate() {
                 for other in names.iter().skip(at + 1) {
                     let mut connection = between(resource, one, other);
-                    // The tool puts each in front of the last.
+                    // `drbdadm` reverses the order of these options.
                     connection.net.0.extend(mesh.net.0.iter().rev().cloned());
                     connection.disk.0.extend(mesh.disk.0.iter().rev().cloned());
                     connection.volumes.clone_from(&mesh.volumes);
@@ -230,7 +231,7 @@ impl<'a> Printer<'a> {
         found.into_iter().map(|written| Connection { peer: peer(&written), written }).collect()
     }
 
-    /// How a connection that is not written calls a host.
+    /// Returns a host's name in an implied connection.
     fn end_name(&self, host: &HostConfig) -> String {
         match host.kind {
             HostKind::On(_) => self.names(host).swap_remove(0),
@@ -295,7 +296,7 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// A connection of two hosts of which nothing more is written.
+/// Builds an implied connection between two hosts, without options.
 fn between(resource: &ResourceConfig, one: &str, other: &str) -> ConnectionConfig {
     let end = |host: &str| EndpointConfig {
         host: host.to_owned(),

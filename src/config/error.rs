@@ -1,14 +1,14 @@
-//! What is wrong with a configuration, and where. Display is one sentence that begins with the place.
+//! Configuration errors and their positions. Each displays as one sentence that begins with the position.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in a file; lines and columns begin at 1.
+/// A position in a file. Lines and columns start at 1.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// The file as it was named.
+    /// The file's path, as it was given.
     pub file: Arc<str>,
-    /// Its line.
+    /// The line number.
     pub line: u32,
     /// The column, counted in characters.
     pub column: u32,
@@ -20,10 +20,10 @@ impl fmt::Display for Place {
     }
 }
 
-/// One fault of a configuration.
+/// One error in a configuration, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
-    /// The file.
+    /// The file that contains the error.
     pub file: String,
     /// The line.
     pub line: u32,
@@ -34,7 +34,7 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// The fault `kind` at `place`.
+    /// Creates an error of `kind` at `place`.
     #[must_use]
     pub fn new(place: &Place, kind: ConfigErrorKind) -> Self {
         Self { file: place.file.to_string(), line: place.line, column: place.column, kind: Box::new(kind) }
@@ -42,7 +42,7 @@ impl ConfigError {
 }
 
 impl ConfigError {
-    /// Whether the configuration itself cannot be read: not a fault in it, but none at all.
+    /// True if the main configuration file cannot be read, as opposed to containing an error.
     #[must_use]
     pub fn is_unreadable_configuration(&self) -> bool {
         matches!(&*self.kind, ConfigErrorKind::Unreadable { path, .. } if *path == self.file)
@@ -52,7 +52,7 @@ impl ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.kind {
-            // There is no place in a file that is not there.
+            // An unreadable file has no position to show.
             ConfigErrorKind::Unreadable { path, reason } if *path == self.file => {
                 write!(f, "cannot read the configuration {path}: {reason}")
             }
@@ -61,170 +61,170 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// What is wrong.
+/// The kinds of configuration error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigErrorKind {
     /// A file cannot be read.
     #[error("cannot read {path:?}: {reason}")]
     Unreadable {
-        /// The file.
+        /// The path of the unreadable file.
         path: String,
-        /// Why.
+        /// The reason why reading failed.
         reason: String,
     },
-    /// Includes within includes.
+    /// Includes are nested too deeply.
     #[error("includes are nested deeper than {limit} files")]
     IncludeDepth {
-        /// How deep they may be.
+        /// The maximum depth.
         limit: u32,
     },
-    /// A character the language does not know.
+    /// A character is not part of the syntax.
     #[error("unexpected character {0:?}; put values that need it in double quotes")]
     StrayCharacter(char),
     /// A quoted string runs over the end of its line.
     #[error("the quoted string does not end on its line")]
     OpenString,
-    /// Bytes that are no text.
+    /// A quoted string is not valid UTF-8.
     #[error("the quoted string is not UTF-8")]
     NotText,
-    /// A word or string beyond the language's limits.
+    /// A word or quoted string exceeds the length limit.
     #[error("the {what} is longer than {limit} characters")]
     TooLong {
         /// `word` or `quoted string`.
         what: &'static str,
-        /// How long it may be.
+        /// The maximum length.
         limit: usize,
     },
-    /// Something else should stand here.
+    /// The parser found an unexpected token.
     #[error("expected {expected}, found {found}")]
     Expected {
-        /// What may stand here.
+        /// A description of the valid tokens.
         expected: String,
-        /// What does.
+        /// The token that was found.
         found: String,
     },
-    /// A name that is no option or section here.
+    /// A name is not a known option or section at this position.
     #[error("unknown name {name:?} in {section}{}", Suggestion(.nearest))]
     UnknownName {
-        /// The name.
+        /// The unknown name.
         name: String,
-        /// Where it stands.
+        /// The section that contains it.
         section: String,
-        /// What was probably meant.
+        /// The most similar valid name, if any.
         nearest: Option<String>,
     },
-    /// An option of another section.
+    /// An option is in the wrong section.
     #[error("{option} does not belong in {found_in}; it belongs in section {sections}")]
     Misplaced {
         /// The option.
         option: String,
-        /// Where it stands.
+        /// The section that contains the option.
         found_in: String,
-        /// Where it belongs.
+        /// The sections where the option is valid.
         sections: String,
     },
-    /// `no-` before an option that is not yes or no.
+    /// A non-boolean option has the prefix `no-`.
     #[error("there is no \"no-{option}\": {option} is not a boolean option; it takes {allowed}")]
     NotNegatable {
         /// The option.
         option: String,
-        /// What it takes.
+        /// The allowed values.
         allowed: String,
     },
-    /// Not one of the words an option takes.
+    /// A value is not one of the option's keywords.
     #[error("{option} cannot be {value:?}; allowed values are {allowed}")]
     NotAllowed {
         /// The option.
         option: String,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What it takes.
+        /// The allowed values.
         allowed: String,
     },
-    /// A secret that cannot be taken. No part of it is repeated, since errors are logged.
+    /// A secret is invalid. The message includes no part of it, because errors are logged.
     #[error("{option} takes {allowed}, as one word or in double quotes, and then ';'")]
     BadSecret {
         /// The option.
         option: String,
-        /// What it takes.
+        /// A description of valid secrets.
         allowed: String,
     },
-    /// Not a number.
+    /// A numeric option has a value that is not a number.
     #[error("{option} cannot be {value:?}; it takes a number from {range}")]
     NotANumber {
         /// The option.
         option: String,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What it takes.
+        /// The allowed range.
         range: String,
     },
-    /// A number beyond its limits.
+    /// A number is outside the option's range.
     #[error("{option} {value} is out of range; it takes a number from {range}")]
     OutOfRange {
         /// The option.
         option: String,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What it takes.
+        /// The allowed range.
         range: String,
     },
-    /// Something stands twice.
+    /// An item is defined twice.
     #[error("{what} is given twice; first at {first}")]
     Twice {
-        /// What.
+        /// The duplicated item.
         what: String,
-        /// Where first.
+        /// The position of the first definition.
         first: Place,
     },
-    /// Two things use what only one may use.
+    /// A device, disk, address or minor has two users.
     #[error("{what} of {user} is already used by {other} at {first}")]
     InUse {
         /// The device, disk, address or minor.
         what: String,
-        /// Who uses it here.
+        /// The second user.
         user: String,
-        /// Who used it first.
+        /// The first user.
         other: String,
-        /// Where.
+        /// The position of the first use.
         first: Place,
     },
-    /// Something a section needs is not there.
+    /// A section lacks a required item.
     #[error("{owner} has no {what}")]
     Missing {
         /// The section.
         owner: String,
-        /// What it lacks.
+        /// The missing item.
         what: String,
     },
-    /// A name that refers to nothing.
+    /// A name refers to something that is not defined.
     #[error("{owner} names {name:?}, which is not a {what}")]
     Dangling {
-        /// The section.
+        /// The section that contains the reference.
         owner: String,
-        /// The name.
+        /// The undefined name.
         name: String,
-        /// What it should be.
+        /// The kind of object that the name must refer to.
         what: &'static str,
     },
-    /// A rule of the language beyond single values.
+    /// A structural rule is violated. The text states the rule.
     #[error("{0}")]
     Rule(&'static str),
-    /// Volumes on one host and not on another.
+    /// A volume is defined on one host but not on another.
     #[error("host {host} of resource {resource} has no volume {volume}, but host {other} has")]
     VolumeMissing {
         /// The resource.
         resource: String,
-        /// Who lacks it.
+        /// The host that lacks the volume.
         host: String,
         /// The volume.
         volume: u16,
-        /// Who has it.
+        /// The host that has the volume.
         other: String,
     },
 }
 
-/// `; did you mean "x"?`, or nothing.
+/// Displays `; did you mean "x"?` if there is a suggestion.
 struct Suggestion<'a>(&'a Option<String>);
 
 impl fmt::Display for Suggestion<'_> {
@@ -236,7 +236,7 @@ impl fmt::Display for Suggestion<'_> {
     }
 }
 
-/// Why a resource has no meaning on a node.
+/// The reason why a resource cannot be resolved for a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
     /// No such resource.
@@ -244,7 +244,7 @@ pub enum ResolveError {
     UnknownResource {
         /// The name asked for.
         name: String,
-        /// The names there are.
+        /// The names of the defined resources.
         defined: Vec<String>,
     },
     /// The resource is for other nodes.
@@ -254,7 +254,7 @@ pub enum ResolveError {
         name: String,
         /// This node.
         node: String,
-        /// The hosts it names.
+        /// The hosts that the resource names.
         hosts: Vec<String>,
     },
     /// More than one host could be this node.
@@ -264,10 +264,10 @@ pub enum ResolveError {
         name: String,
         /// This node.
         node: String,
-        /// Those that fit.
+        /// The hosts that match this node.
         hosts: Vec<String>,
     },
-    /// Hosts without node ids.
+    /// A host lacks a required node ID.
     #[error("resource {name:?} needs a node-id for host {host:?}: it is optional only with two hosts")]
     NodeIdMissing {
         /// The resource.
@@ -290,12 +290,12 @@ pub enum ResolveError {
         name: String,
         /// The volume.
         volume: u16,
-        /// What it lacks.
+        /// The missing setting.
         what: &'static str,
         /// The host.
         host: String,
     },
-    /// More than two hosts, and nothing says who replicates with whom.
+    /// The resource has more than two hosts and no connections.
     #[error(
         "resource {name:?} has {} hosts ({}) and no connection between them; write connection sections or a connection-mesh",
         .hosts.len(), list(.hosts)
@@ -303,16 +303,16 @@ pub enum ResolveError {
     Unconnected {
         /// The resource.
         name: String,
-        /// Its hosts.
+        /// The resource's hosts.
         hosts: Vec<String>,
     },
-    /// Both hosts hash alike, so no order follows.
+    /// Both hosts' addresses have the same hash, so node IDs cannot be derived.
     #[error("resource {name:?}: node ids cannot be derived from these addresses; write node-id in both hosts")]
     NodeIdsUndecided {
         /// The resource.
         name: String,
     },
-    /// Stacked resources are read and printed, not served.
+    /// The resource is stacked. Such resources can be parsed and dumped, but not run.
     #[error("resource {name:?} is stacked on {lower:?}, and stacking is not supported")]
     Stacked {
         /// The resource.
@@ -323,14 +323,14 @@ pub enum ResolveError {
 }
 
 impl ResolveError {
-    /// Whether the configuration is at fault, and not whoever asked for this resource on this node.
+    /// True if the configuration is invalid. False if the resource is merely undefined, for other nodes, or stacked.
     #[must_use]
     pub const fn is_fault(&self) -> bool {
         !matches!(self, Self::UnknownResource { .. } | Self::NotForThisNode { .. } | Self::Stacked { .. })
     }
 }
 
-/// Names in a sentence.
+/// Joins names with commas, or returns `none`.
 fn list(names: &[String]) -> String {
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }

@@ -1,20 +1,20 @@
-//! The files of a configuration, as the caller supplies them.
+//! File access for the configuration parser, supplied by the caller.
 
 use std::collections::BTreeMap;
 
 use crate::model::wildcard;
 
-/// Reads for the parser. Paths are text: a configuration names its files in text.
+/// The parser's file access. Paths are strings because a configuration names its files in text.
 pub trait Files {
     /// The bytes of a file.
     fn read(&self, path: &str) -> Result<Vec<u8>, Unreadable>;
     /// Paths that match a shell pattern, sorted. A pattern without `*`, `?` or `[` matches itself if the file exists.
     fn glob(&self, pattern: &str) -> Vec<String>;
-    /// One name for a file, however it was reached; a file is included once.
+    /// Returns the canonical path of a file, so that each file is included only once.
     fn canonical(&self, path: &str) -> String;
 }
 
-/// Where DRBD's tools look for the configuration, in their order; then the file of our package.
+/// The default configuration files: those of DRBD's tools in their search order, then that of shimai's package.
 const DEFAULT_FILES: [&str; 7] = [
     "/etc/drbd-90.conf",
     "/etc/drbd-84.conf",
@@ -24,15 +24,15 @@ const DEFAULT_FILES: [&str; 7] = [
     DEFAULT_FILE,
     "/etc/shimai.conf",
 ];
-/// The one that is missed where none of them exists.
+/// The file reported as missing if none of `DEFAULT_FILES` exists.
 const DEFAULT_FILE: &str = "/etc/drbd.conf";
 
-/// The configuration that is meant when nobody names one: the first of DRBD's that exists.
+/// Returns the default configuration file: the first candidate that exists.
 pub fn default_file(exists: impl Fn(&str) -> bool) -> &'static str {
     DEFAULT_FILES.into_iter().find(|path| exists(path)).unwrap_or(DEFAULT_FILE)
 }
 
-/// Why a file could not be read, in the words of whoever tried.
+/// The error message for a file that could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unreadable(pub String);
@@ -42,7 +42,7 @@ pub struct Unreadable(pub String);
 pub struct MemoryFiles(pub BTreeMap<String, Vec<u8>>);
 
 impl MemoryFiles {
-    /// One file.
+    /// Creates a set that contains one file.
     #[must_use]
     pub fn single(path: &str, text: impl Into<Vec<u8>>) -> Self {
         Self(BTreeMap::from([(path.to_owned(), text.into())]))

@@ -1,4 +1,4 @@
-//! What a drill has shown: for people, for programs (JSON), and for those who collect test results (JUnit).
+//! The results of a drill, as text, JSON or JUnit XML.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::model::text::xml as escape;
 
-/// How a row ended.
+/// The outcome of a scenario. `LeftOut` means skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Verdict {
@@ -28,38 +28,38 @@ impl Verdict {
     }
 }
 
-/// How long a client had no answer.
+/// A client's longest time without a reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Gap {
     pub(super) client: String,
     pub(super) ms: u64,
 }
 
-/// What has become of one row.
+/// The result of one scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
     pub(super) part: String,
     pub(super) fault: String,
-    /// The node to which it happened.
+    /// The node that the fault affected.
     pub(super) node: Option<String>,
     pub(super) expected: String,
     pub(super) verdict: Verdict,
-    /// What was seen, or why it failed or was left out.
+    /// The observed reaction, or the reason why the scenario failed or was skipped.
     pub(super) seen: String,
     pub(super) gaps: Vec<Gap>,
-    /// From the fault until everything was as before.
+    /// The time from the fault until the normal state was restored.
     pub(super) normal_after_ms: Option<u64>,
-    /// Acknowledged writes that were not there any more.
+    /// The number of blocks that lost an acknowledged write.
     pub(super) lost: u64,
 }
 
 impl Finding {
-    /// The longest time without an answer.
+    /// Returns the longest time that any client had no reply.
     fn gap_ms(&self) -> Option<u64> {
         self.gaps.iter().map(|gap| gap.ms).max()
     }
 
-    /// One line.
+    /// Formats the result as one row of the text table.
     pub(super) fn line(&self, number: usize) -> String {
         let what = match &self.node {
             Some(node) if self.part != *node => format!("{} ({node}): {}", self.part, self.fault),
@@ -70,7 +70,7 @@ impl Finding {
     }
 }
 
-/// The head of the lines.
+/// Returns the header row of the text table.
 pub(super) fn head() -> String {
     format!("{:>3}  {:<8}  {:<52}  {:>7}  observation", "", "result", "scenario", "gap")
 }
@@ -79,14 +79,14 @@ fn seconds(milliseconds: u64) -> String {
     format!("{:.2} s", Duration::from_millis(milliseconds).as_secs_f64())
 }
 
-/// All of it.
+/// The results of a whole drill.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(in crate::cli) struct Report {
     pub(super) cluster: String,
     pub(super) volume: String,
-    /// Writes that were acknowledged meanwhile; none if clients only read.
+    /// The number of writes acknowledged during the drill. It is 0 if the clients only read.
     pub(super) acknowledged: u64,
-    /// Why it ended before its end.
+    /// The reason why the drill was aborted, if it was.
     pub(super) broken_off: Option<String>,
     pub(super) findings: Vec<Finding>,
 }
@@ -96,12 +96,12 @@ impl Report {
         self.findings.iter().filter(|finding| finding.verdict == verdict).count()
     }
 
-    /// Whether everything that was tried went as expected, and something was tried.
+    /// True if at least one scenario passed, none failed and the drill was not aborted.
     pub(in crate::cli) fn is_good(&self) -> bool {
         self.count(Verdict::Failed) == 0 && self.count(Verdict::Passed) > 0 && self.broken_off.is_none()
     }
 
-    /// The last lines.
+    /// Returns the summary that ends the text report.
     pub(super) fn summary(&self) -> String {
         let [passed, failed, left_out] =
             [Verdict::Passed, Verdict::Failed, Verdict::LeftOut].map(|verdict| self.count(verdict));
@@ -119,7 +119,7 @@ impl Report {
         text
     }
 
-    /// As text, the whole of it.
+    /// Renders the whole report as text.
     fn text(&self) -> String {
         let lines = self.findings.iter().enumerate().map(|(index, finding)| finding.line(index + 1) + "\n");
         format!(
@@ -136,7 +136,7 @@ impl Report {
         serde_json::to_string_pretty(self).expect("names and numbers can be written") + "\n"
     }
 
-    /// As the servers that build software read test results.
+    /// Renders the report as JUnit XML, for CI servers.
     fn junit(&self) -> String {
         let mut text = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"shimai drill {}\" tests=\"{}\" failures=\"{}\" \
@@ -169,7 +169,7 @@ impl Report {
         text + "</testsuite>\n"
     }
 
-    /// Writes it down; the end of the name says how: `.json`, `.xml` for JUnit, else text.
+    /// Writes the report to `path`. The extension selects the format: `.json`, `.xml` for JUnit, otherwise text.
     pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
         let text = match path.extension().and_then(|extension| extension.to_str()) {
             Some("json") => self.json(),

@@ -1,4 +1,4 @@
-//! What a cluster consists of, and whether all of it is as it should be.
+//! Describes a cluster's parts for the drill, and checks whether the cluster is in its normal state.
 
 use std::collections::BTreeSet;
 
@@ -9,26 +9,26 @@ use crate::cluster::configuration::{Configuration, Primitive, Service, ServiceKi
 use crate::cluster::effective;
 use crate::cluster::overview::Overview;
 
-/// What there is to be tried.
+/// The parts and capabilities of a cluster, which determine the drill's scenarios.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cli) struct Scene {
     pub(super) cluster: String,
-    /// The replicated volume that it is about.
+    /// The replicated resource under test.
     pub(super) resource: String,
-    /// As it is called where services are moved.
+    /// The ID of the outermost cluster service that contains the volume, as `resource move` needs it.
     pub(super) service: String,
     /// Members that only vote.
     pub(super) arbiters: Vec<String>,
-    /// Services that consist of programs.
+    /// The services that have a process which can be killed.
     pub(super) programs: Vec<String>,
-    /// Whether there is anything to fence nodes with.
+    /// True if a fence device is configured.
     pub(super) has_devices: bool,
-    /// Whether a node may take over that is left alone.
+    /// True if a third vote lets one data node take over when the other is lost.
     pub(super) has_third_vote: bool,
 }
 
 impl Scene {
-    /// Reads the configuration; `wanted` is a resource's name if there are several.
+    /// Derives the scene from the status and the configuration. `wanted` selects the volume if there are several.
     pub(super) fn read(
         overview: &Overview,
         configuration: &Configuration,
@@ -89,7 +89,7 @@ const WITHOUT_PROCESS: &[&str] = &[
     "Stateful",
 ];
 
-/// Whether there is a process that could be killed.
+/// True if the service has a process that could be killed.
 fn is_program(primitive: &Primitive) -> bool {
     primitive.agent.parse::<Name>().is_ok_and(|name| match name.class {
         Class::Native(Native::Exec) => primitive.parameters.contains_key("start"),
@@ -116,20 +116,20 @@ fn collect<'a>(service: &'a Service, primitives: &mut Vec<(&'a str, &'a Primitiv
     }
 }
 
-/// How it was before anything was tried, and has to be again after each row.
+/// The cluster's state before the drill, to which it must return after each scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Normal {
     members: Vec<String>,
-    /// Who has a copy of the volume.
+    /// The nodes in the volume's in-sync set.
     pub(super) copies: BTreeSet<String>,
-    /// Who serves it.
+    /// The node that served the volume at the start.
     pub(super) home: String,
-    /// Services that run.
+    /// The services that were running.
     running: BTreeSet<String>,
 }
 
 impl Normal {
-    /// Takes what is there for normal, if nothing is missing.
+    /// Records the current state as normal. Fails if the cluster is degraded.
     pub(super) fn found(overview: &Overview, resource: &str) -> anyhow::Result<Self> {
         let volume = overview.volumes.iter().find(|volume| volume.resource == resource);
         let volume = volume.with_context(|| format!("{resource} has no initial Primary yet"))?;
@@ -149,7 +149,7 @@ impl Normal {
         }
     }
 
-    /// What is not as it was.
+    /// Describes the first deviation from the normal state, or returns `None` if there is none.
     pub(super) fn lacks(&self, overview: &Overview, resource: &str) -> Option<String> {
         if !overview.has_quorum {
             return Some(format!("{} has no quorum", overview.seen_by));
@@ -178,18 +178,18 @@ impl Normal {
     }
 }
 
-/// Whether a member counts as there.
+/// True if the status shows the member `name` as reachable.
 pub(super) fn is_heard(overview: &Overview, name: &str) -> bool {
     overview.members.iter().any(|member| member.name == name && member.is_heard)
 }
 
-/// Whether the daemon that a member had before has ended: it is silent, or has started anew already.
+/// True if the daemon that the member ran in `before` has ended: the member is unreachable or has a new incarnation.
 pub(super) fn has_ended(before: &Overview, now: &Overview, name: &str) -> bool {
     let start = |seen: &Overview| seen.members.iter().find(|member| member.name == name)?.start.clone();
     !is_heard(now, name) || start(before).zip(start(now)).is_some_and(|(old, new)| old != new)
 }
 
-/// Who serves a volume.
+/// Returns the node that holds the grant for `resource`.
 pub(super) fn serving<'a>(overview: &'a Overview, resource: &str) -> Option<&'a str> {
     overview.volumes.iter().find(|volume| volume.resource == resource)?.granted_to.as_deref()
 }

@@ -1,6 +1,7 @@
-//! One row after the other: cause it, see what the cluster makes of it, take it back, and wait until all is as before.
+//! Runs one scenario at a time: injects the fault, watches the cluster's reaction, reverts the fault and waits for the
+//! normal state.
 //!
-//! Whatever happens in a row, its fault is taken back. A drill that cannot get the normal state back ends there.
+//! The fault is reverted whatever the result. The drill ends if the normal state cannot be restored.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -17,38 +18,39 @@ use crate::cluster::overview::Overview;
 use crate::cluster::timeline::{Happening, Kind};
 use crate::io::clock::pause;
 
-/// How often the cluster is asked.
+/// The interval for polling the cluster.
 const LOOK: Duration = Duration::from_millis(200);
-/// For so long a fault lasts that should change nothing: several leases, and more than one interval of a monitor.
+/// The duration of a fault that should cause no failover. It spans several leases and more than one monitor interval.
 const HOLD: Duration = Duration::from_secs(5);
 
-/// A drill at work.
+/// The state of a running drill.
 pub(super) struct Trial<'a> {
     pub(super) scene: Scene,
     pub(super) normal: Normal,
     pub(super) desk: &'a Desk,
     pub(super) hands: &'a mut dyn Hands,
     pub(super) clients: Clients,
-    /// How long the cluster may take for what is expected of it, and to be normal again.
+    /// The timeout for the expected reaction, and for the return to the normal state.
     pub(super) patience: Duration,
-    /// The longest time for which clients may have no answer.
+    /// The longest acceptable time without a reply to a client.
     pub(super) gap_max: Option<Duration>,
-    /// Set when a person wants it to end.
+    /// Set when the user interrupts the drill.
     pub(super) is_interrupted: &'a AtomicBool,
 }
 
-/// How it was just before a fault, by which is seen that it has happened at all.
+/// The cluster's state just before a fault, used to confirm that the fault had an effect.
 struct Outset {
     overview: Overview,
-    /// The number of the last happening.
+    /// The number of the latest timeline event.
     told: u64,
 }
 
 impl Trial<'_> {
-    /// Tries one row.
+    /// Runs one scenario, and returns its result and the outcome of the recovery.
     ///
     /// # Errors
-    /// The normal state did not come back. What was found before is in the finding.
+    /// The second value is an error if the normal state was not restored. The `Finding` still holds the earlier
+    /// observations.
     pub(super) fn carry_out(&mut self, row: &Row) -> (Finding, anyhow::Result<()>) {
         let mut finding = Finding {
             part: row.part.name(),
@@ -102,7 +104,7 @@ impl Trial<'_> {
         (finding, restored)
     }
 
-    /// Who serves the volume, and to whom it will happen.
+    /// Returns the node that serves the volume, and the node that the fault will affect.
     fn victim(&self, part: &Part) -> anyhow::Result<(String, String)> {
         let seen = self.desk.overview(None)?;
         let serving = serving(&seen, &self.scene.resource).context("no node serves the volume")?.to_owned();
@@ -118,7 +120,7 @@ impl Trial<'_> {
         Ok((serving, victim))
     }
 
-    /// A node that has a copy and is not this one.
+    /// Returns a node other than `node` that has a copy of the volume.
     fn other(&self, node: &str) -> anyhow::Result<String> {
         self.normal.copies.iter().find(|name| *name != node).cloned().context("there is no other copy")
     }
@@ -146,7 +148,7 @@ impl Trial<'_> {
         caused.context("the fault could not be injected")
     }
 
-    /// Waits until the cluster has done what is expected; what was seen of it.
+    /// Waits for the expected reaction, and returns a description of it.
     fn watch(&self, row: &Row, outset: &Outset, before: &str, victim: &str) -> anyhow::Result<String> {
         if let Part::Service(name) = &row.part {
             until(self.patience, Some(self.is_interrupted), || recovered(&self.desk.happenings(outset.told)?, name))?;
@@ -181,7 +183,7 @@ impl Trial<'_> {
         })
     }
 
-    /// Lets a fault last that should change nothing.
+    /// Waits for `HOLD`, while a fault that should cause no failover is in effect.
     fn hold(&self) -> anyhow::Result<()> {
         let begun = Instant::now();
         while begun.elapsed() < HOLD {
@@ -193,7 +195,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Takes everything back, and waits until all is as before.
+    /// Reverts the fault and waits for the normal state.
     fn restore(&mut self, row: &Row, victim: &str, is_caused: bool, is_good: bool) -> anyhow::Result<()> {
         self.hands.mend().context("the injected fault could not be reverted")?;
         match row.fault {
@@ -201,12 +203,12 @@ impl Trial<'_> {
             Fault::Standby => self.surely(&["node", "unstandby", victim])?,
             _ => {}
         }
-        // What does not work elsewhere has worked where it began.
+        // After a failed scenario, move the volume back to its original node, where it is known to work.
         let restored = if is_good { self.wait_normal() } else { self.go_home() };
         restored.context("the cluster did not return to its normal state")
     }
 
-    /// Has the volume served where it was in the beginning.
+    /// Moves the volume back to the node that served it at the start, and waits for the normal state.
     pub(super) fn go_home(&self) -> anyhow::Result<()> {
         let (resource, home) = (&self.scene.resource, &self.normal.home);
         if serving(&self.desk.overview(None)?, resource) != Some(home.as_str()) {
@@ -225,23 +227,23 @@ impl Trial<'_> {
         self.surely(&["resource", "move", &self.scene.service, node, "--promoted"])
     }
 
-    /// Ends what a move has said: from now on the volume may be served anywhere again.
+    /// Clears the constraint that a move created, so that any node may serve the volume again.
     fn stay(&self) -> anyhow::Result<()> {
         self.surely(&["resource", "clear", &self.scene.service])
     }
 
-    /// Says something again until it is followed, which does no harm: members that have just elected another leader may not know
-    /// whether it was.
+    /// Repeats an idempotent cluster command until it succeeds. Just after a leader election, members may not know
+    /// whether it was committed.
     fn surely(&self, words: &[&str]) -> anyhow::Result<()> {
         until(self.patience, None, || self.desk.order(None, words).map(drop))
     }
 
-    /// Waits until nothing is missing and every client is answered. An interrupt does not end this.
+    /// Waits until the cluster is in its normal state and every client gets replies. Ignores interrupts.
     fn wait_normal(&self) -> anyhow::Result<()> {
         let (mut well_since, mut cleaned) = (None, None::<Instant>);
         until(self.patience, None, || {
             let seen = self.desk.overview(None)?;
-            // What has failed by our doing shall not count against a node later.
+            // Clear the failures that the drill caused, so that they do not count against a node later.
             if !seen.failures.is_empty() && cleaned.is_none_or(|cleaned| cleaned.elapsed() > HOLD) {
                 self.desk.order(None, &["resource", "cleanup"])?;
                 cleaned = Some(Instant::now());
@@ -259,7 +261,8 @@ impl Trial<'_> {
     }
 }
 
-/// Whether the cluster has seen a service fail, and has started it since. A check behind it may be the first to see that.
+/// Succeeds if the timeline shows a failure, followed by a start of `service`. A dependent check may be the first to
+/// detect the failure.
 fn recovered(happenings: &[Happening], service: &str) -> anyhow::Result<()> {
     let Some(failure) = happenings.iter().position(|it| it.kind == Kind::Failed) else {
         bail!("no failure of {service} was detected: the fault had no effect, or no monitor detects it")
@@ -273,7 +276,7 @@ fn recovered(happenings: &[Happening], service: &str) -> anyhow::Result<()> {
 
 const INTERRUPTED: &str = "interrupted";
 
-/// Looks until it is so; why it is not, if that takes longer than `patience`.
+/// Polls `look` until it succeeds. Fails on an interrupt, or with the last error after the timeout `patience`.
 fn until<T>(
     patience: Duration,
     is_interrupted: Option<&AtomicBool>,

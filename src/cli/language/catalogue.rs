@@ -1,23 +1,24 @@
-//! From a finished English sentence back to the messages that it was made from, and on to their translations.
+//! Translates a formatted English sentence by matching it against the catalogue messages that it was built from.
 //!
-//! `data: cannot write /etc/x: it is in use` is a name, a joint, the message `cannot write {path}: {why}`, and another one in its hole.
-//! Of all readings that one holds which finds most of the sentence in the catalogue.
+//! `data: cannot write /etc/x: it is in use` consists of a name, a separator, the message `cannot write {path}: {why}`,
+//! and another message in the placeholder ("hole") `why`. Of all possible parses, the one that matches the most text in
+//! the catalogue wins.
 
 use std::collections::BTreeMap;
 
 use super::cut::{cells, edges};
 use crate::cluster::words::VERBS;
 
-/// How messages follow each other in a line.
+/// The separators between messages on one line.
 const JOINTS: [&str; 6] = [": ", "; ", ", ", ". ", " (", " - "];
 
-/// What is longer is no sentence.
+/// Text longer than this is not a sentence, and stays untranslated.
 const CELL_BYTES_MAX: usize = 1500;
 
-/// Messages within messages, and joints among them.
+/// The recursion limit for nested messages and separators.
 const DEPTH_MAX: usize = 32;
 
-/// Tries for one cell. A long list has more readings than anybody waits for, and is left as far as it has got.
+/// The limit on parse attempts per cell. A long list has too many parses, so the best one found by then is used.
 const TRIES_MAX: usize = 20_000;
 
 pub(super) struct Catalogue(Vec<Message>);
@@ -27,7 +28,7 @@ pub(super) struct Message {
     pub(super) translation: Format,
 }
 
-/// Words, then holes with the words that follow each.
+/// A parsed format string: the leading text, then each placeholder with the text that follows it.
 pub(super) struct Format {
     start: String,
     pub(super) holes: Vec<(Hole, String)>,
@@ -40,11 +41,11 @@ pub(super) struct Hole {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Filling {
-    /// `{name}`: one word.
+    /// `{name}` matches one word.
     Word,
-    /// `{name:text}`: anything, which is translated in turn.
+    /// `{name:text}` matches any text, which is translated recursively.
     Text,
-    /// The same between quotes or in a command, where it is not.
+    /// `{name:text}` inside quotes or a command matches any text, which stays untranslated.
     Quotation,
 }
 
@@ -83,13 +84,13 @@ impl Format {
     }
 }
 
-/// Whether a quotation is open at its end.
+/// True if `text` ends inside an open quotation.
 fn is_quoting(text: &str) -> bool {
     ['`', '"'].iter().any(|mark| text.matches(*mark).count() % 2 == 1)
 }
 
-/// English that no message explains. Within a sentence it may turn the meaning around: `nginx not started on a` is no case of
-/// `{services} started on {node}`.
+/// True if `text` contains English prose that no message matched. Such prose can invert the meaning: `nginx not started
+/// on a` must not match `{services} started on {node}`.
 fn has_prose(text: &str) -> bool {
     let words: Vec<&str> = text.split(['`', '"']).step_by(2).flat_map(|it| it.split(' ')).collect();
     let is_plain = |word: &&str| word.bytes().all(|it| it.is_ascii_alphabetic()) && !["", "and", "or"].contains(word);
@@ -97,7 +98,7 @@ fn has_prose(text: &str) -> bool {
         || words.windows(2).any(|it| it.iter().all(is_plain))
 }
 
-/// A line of the cluster's configuration, of JSON or of XML.
+/// True if `line` is cluster configuration, JSON or XML, which must not be translated.
 fn is_for_programs(line: &str) -> bool {
     let line = line.trim_start_matches([' ', '+', '-']).trim_start_matches("shimai ");
     let is_command = |path: &str| path.contains(' ') && line.strip_prefix(path).is_some_and(|it| !it.starts_with("  "));
@@ -105,7 +106,7 @@ fn is_for_programs(line: &str) -> bool {
 }
 
 impl Catalogue {
-    /// Of a PO file.
+    /// Parses the contents of a PO file.
     pub(super) fn read(file: &str) -> Self {
         let file = polib::po_file::parse_from_reader(file.as_bytes()).expect("it is built in, and tests read it");
         let messages = file.messages().filter(|it| it.is_translated() && !it.is_fuzzy()).map(|it| {
@@ -150,7 +151,7 @@ impl Catalogue {
 #[derive(Clone)]
 struct Reading {
     text: String,
-    /// Bytes of the English that are words of messages.
+    /// The number of bytes of the English text that match literal text in messages.
     found: usize,
 }
 
@@ -175,7 +176,7 @@ impl<'a> Search<'a> {
 
     fn read(&mut self, text: &'a str) -> Reading {
         let (before, core, after) = edges(text);
-        // One word is a name.
+        // A single word is a name, and is not translated.
         if !core.contains(' ') || self.messages.is_empty() || self.depth == DEPTH_MAX {
             return Reading::as_it_is(text);
         }
@@ -191,14 +192,15 @@ impl<'a> Search<'a> {
         Reading { text: [before, text, after].concat(), found: *found }
     }
 
-    /// Joints come first, and so win a tie: in `data: {0} is lost` the hole does not take the subject.
+    /// Returns all parses of `text`. Splits at separators come first and so win ties: in `data: {0} is lost`, the
+    /// placeholder does not absorb `data:`.
     fn readings(&mut self, text: &'a str) -> Vec<Reading> {
         let mut all = Vec::new();
         for (at, joint) in JOINTS.iter().flat_map(|joint| text.match_indices(joint)) {
             let (left, right) = text.split_at(at + joint.trim_end_matches('(').len());
             if !is_quoting(left) && self.may_try() {
                 let [left, right] = [left, right].map(|part| self.read(part));
-                // These two lose it: they are also found within a hole, as in a list.
+                // These two separators lose ties, because they also occur inside a placeholder, as in a list.
                 let found = (left.found + right.found).saturating_sub(if matches!(joint, ", " | " (") { 2 } else { 0 });
                 all.push(Reading { text: left.text + &right.text, found });
             }
@@ -215,7 +217,7 @@ impl<'a> Search<'a> {
         all
     }
 
-    /// Every way in which `rest` fills the holes that are still open.
+    /// Adds to `all` every way in which `rest` can fill the remaining placeholders of `message`.
     fn fill(&mut self, message: &Message, rest: &'a str, filled: &mut Vec<&'a str>, all: &mut Vec<Reading>) {
         let Some((hole, words)) = message.english.holes.get(filled.len()) else {
             return all.extend(rest.is_empty().then(|| self.said(message, filled)).flatten());
@@ -223,7 +225,7 @@ impl<'a> Search<'a> {
         let is_last = filled.len() + 1 == message.english.holes.len();
         let ends: Vec<usize> = match (is_last, words.is_empty()) {
             (true, _) => rest.strip_suffix(words).map(str::len).into_iter().collect(),
-            // The next hole follows at once, and begins with what parts them.
+            // The next placeholder follows directly, and its text starts with the separator.
             (false, true) => rest.match_indices([' ', ',', ';', ':']).map(|it| it.0).chain([rest.len()]).collect(),
             (false, false) => rest.match_indices(words).map(|it| it.0).collect(),
         };
@@ -238,7 +240,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// None if a hole that stands twice is filled differently, or if this is only a part of some other sentence.
+    /// Translates `message` with the placeholder values `filled`. Returns `None` if a repeated placeholder has
+    /// different values, or if the match is only part of another sentence.
     fn said(&mut self, message: &Message, filled: &[&'a str]) -> Option<Reading> {
         let (mut texts, mut found) = (BTreeMap::new(), message.english.words().map(str::len).sum::<usize>());
         for (((hole, after), before), text) in message.english.holes.iter().zip(message.english.words()).zip(filled) {
@@ -251,7 +254,7 @@ impl<'a> Search<'a> {
                 if has_prose(&reading.text) {
                     return None;
                 }
-                // A joint lies rather between sentences than within one.
+                // A separator is more likely between sentences than inside one.
                 found -= usize::from(JOINTS.iter().any(|joint| text.contains(joint)));
             }
             if *texts.entry(hole.name.as_str()).or_insert_with(|| reading.text.clone()) != reading.text {

@@ -1,10 +1,11 @@
-//! What the command line says, in the language of who reads it (`docs/install.md`).
+//! Translates command-line output into the user's language (`docs/install.md`).
 //!
-//! Most sentences are not made here: they come from the daemon, from other members, from the cluster's log, and are English there, as
-//! in the journal. So a sentence is translated where it is printed, by finding the message of the catalogue that it was made from
-//! (`catalogue`). What is not found stays English.
+//! Most sentences come from the daemon, other members or the cluster log, where they are in English, as in the journal.
+//! A sentence is therefore translated when it is printed, by finding the catalogue message that it was built from
+//! (`catalogue`). Unmatched text stays in English.
 //!
-//! Invariants: English is never touched; names, commands and what is printed for programs are the same in every language.
+//! Invariants: English output is never changed. Names, commands and machine-readable output are the same in every
+//! language.
 
 mod catalogue;
 mod cut;
@@ -22,10 +23,10 @@ use crate::model::text::printable;
 
 static JAPANESE: LazyLock<Catalogue> = LazyLock::new(|| Catalogue::read(include_str!("../../../po/ja.po")));
 
-/// Of this process, as a locale is.
+/// The output language, which is process-wide like a locale.
 static SPOKEN: OnceLock<Language> = OnceLock::new();
 
-/// From now on messages are in the language of `LC_ALL`, `LC_MESSAGES` or `LANG`. Without this call they are English.
+/// Sets the output language from `LC_ALL`, `LC_MESSAGES` or `LANG`. Without this call, messages are in English.
 pub fn follow_environment() {
     SPOKEN.get_or_init(|| of_environment(|name| std::env::var(name).ok()));
 }
@@ -43,7 +44,7 @@ fn catalogue(language: Language) -> Option<&'static Catalogue> {
     (language == Language::Japanese).then(|| &*JAPANESE)
 }
 
-/// Lines of English messages in that language, line by line.
+/// Translates English messages into `language`, line by line.
 #[must_use]
 pub fn translate(language: Language, text: &str) -> String {
     catalogue(language).map_or_else(|| text.to_owned(), |it| it.translate(text))
@@ -54,12 +55,12 @@ pub(super) fn translated(text: &str) -> String {
     translate(spoken(), &printable(text))
 }
 
-/// A message that is known, with its holes still open.
+/// Translates a message template, keeping its placeholders. Returns an unknown message unchanged.
 pub(super) fn wording(language: Language, message: &str) -> String {
     catalogue(language).and_then(|it| it.wording(message)).unwrap_or_else(|| message.to_owned())
 }
 
-/// With its help translated, which has to be done before that is folded into lines.
+/// Returns `command` with its help translated. This must happen before the help is wrapped into lines.
 pub(super) fn explained_in(language: Language, command: Command) -> Command {
     let Some(catalogue) = catalogue(language) else { return command };
     let say = |help: Option<&StyledStr>| -> Resettable<StyledStr> {

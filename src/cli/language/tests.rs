@@ -1,4 +1,4 @@
-//! How sentences are taken apart, and what must hold of every translation.
+//! Tests of sentence parsing, and of the invariants of every translation.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +83,7 @@ fn a_translation_has_the_holes_the_commands_and_the_options_of_its_message() {
     }
 }
 
-/// Two messages that read alike have to mean the same.
+/// Two messages that can produce the same text must have the same translation.
 #[test]
 fn no_message_is_taken_for_another_one() {
     let mistaken = JAPANESE.messages().filter(|it| !it.english.holes.is_empty()).filter_map(|message| {
@@ -120,7 +120,7 @@ fn all_help_is_translated() {
     assert_eq!(all, [""; 0]);
 }
 
-/// Somebody's monitoring looks for these, too.
+/// Users' monitoring matches these phrases too.
 #[test]
 fn the_japanese_phrases_of_the_timeline_stay_as_they_are() {
     let all = Kind::ALL.map(|kind| {

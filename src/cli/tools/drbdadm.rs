@@ -1,4 +1,4 @@
-//! `drbdadm`: general options anywhere, a verb, targets, and options that belong to the verb.
+//! Parses a `drbdadm` command line: general options in any position, a command, targets and the command's options.
 
 use super::shell::Query;
 use super::wait::Typed;
@@ -8,7 +8,7 @@ use crate::config::options::{Kind, Settable};
 /// Exit code: wrong usage.
 const EXIT_USAGE: u8 = 1;
 
-/// Verbs that `shimai` has too.
+/// The `drbdadm` commands that `shimai` has under the same name.
 const VERBS: [&str; 37] = [
     "adjust",
     "apply-al",
@@ -48,7 +48,7 @@ const VERBS: [&str; 37] = [
     "verify",
     "wait-connect",
 ];
-/// And these, which `drbdadm` spells otherwise or `shimai` does.
+/// Further `drbdadm` commands, each with its `shimai` equivalent.
 const RENAMED: [(&str, &str); 7] = [
     ("adjust-with-progress", "adjust"),
     ("sh-status", "status"),
@@ -58,10 +58,10 @@ const RENAMED: [(&str, &str); 7] = [
     ("wait-sync", "wait-sync"),
     ("wipe-md", "wipe-md"),
 ];
-/// Verbs that mean everything where no target is named.
+/// The commands that apply to all resources if no target is given.
 const WITHOUT_TARGET: [&str; 3] = ["status", "dump", "dump-xml"];
 
-/// Verbs that make no sense here: why, and what does what they are called for.
+/// The unsupported commands, each with the reason and the alternative.
 const REFUSED: [(&[&str], &str); 5] = [
     (
         &["new-resource", "new-minor", "new-peer", "new-path"],
@@ -100,7 +100,7 @@ const REFUSED: [(&[&str], &str); 5] = [
     ),
 ];
 
-/// Options of verbs that have a value, which may be a word of its own.
+/// The command options that take a value, which may be a separate argument.
 const VALUED: [&str; 12] = [
     "max-peers",
     "al-stripes",
@@ -116,7 +116,8 @@ const VALUED: [&str; 12] = [
     "outdated-wfc-timeout",
 ];
 
-/// The utilities whose ways these are, and the module whose protocol is spoken, as agents ask for them.
+/// The `--version` output that agents parse: the emulated drbd-utils version, and the kernel module version whose
+/// protocol shimai speaks.
 const VERSIONS: &str = "\
 DRBDADM_API_VERSION=2
 DRBD_KERNEL_VERSION_CODE=0x08040b
@@ -125,14 +126,14 @@ DRBDADM_VERSION_CODE=0x091600
 DRBDADM_VERSION=9.22.0
 ";
 
-/// What stands on a command line, sorted.
+/// The arguments of a command line, grouped by kind.
 #[derive(Default)]
 struct Words {
     common: Vec<String>,
     verb: Option<String>,
-    /// What stood before the verb and behind `--`: for `set-gi` the identifiers.
+    /// An argument with colons before the command: the generation identifiers for `set-gi`.
     identifiers: Option<String>,
-    /// As in 8.4: the peer that all targets are about.
+    /// The peer that all targets refer to (`--peer`, as in DRBD 8.4).
     peer: Option<String>,
     targets: Vec<String>,
     options: Vec<String>,
@@ -140,7 +141,7 @@ struct Words {
     is_verbose: bool,
 }
 
-/// What the words after the program's name mean.
+/// Parses the arguments of `drbdadm`.
 pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
     let mut sorted = Words::default();
     let mut rest = words.iter();
@@ -168,7 +169,7 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
                     let value = next(value, word, &mut rest)?;
                     sorted.options.push(format!("--{valued}={value}"));
                 }
-                // As 8.4 and those before it wrote it.
+                // The spelling of DRBD 8.4 and earlier.
                 "overwrite-data-of-peer" => sorted.options.push("--force".into()),
                 _ => sorted.options.extend(flag(word)),
             }
@@ -193,7 +194,7 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
                 }
             }
         } else if word == "--" {
-            // What follows are options of the verb, which are told from its targets as before.
+            // The command's options follow. They are recognized in the same way as before `--`.
         } else if sorted.verb.is_none() && word.contains(':') {
             sorted.identifiers = Some(word.clone());
         } else if sorted.verb.is_none() {
@@ -234,7 +235,7 @@ impl Words {
             return Ok(Asked::Text(help()));
         }
         if verb == "wait-con-int" {
-            // At boot, and of all there is.
+            // This command runs at boot and waits for all resources.
             self.targets = vec!["all".to_owned()];
         }
         let renamed = RENAMED.iter().find(|(name, _)| *name == verb).map(|(_, name)| *name);
@@ -286,7 +287,7 @@ impl Words {
     }
 }
 
-/// `RESOURCE:PEER`, with the volume behind it; what names a peer already, or no resource, stays.
+/// Rewrites a target as `RESOURCE:PEER[/VOLUME]`, unless it already names a peer or names no resource.
 fn towards(target: &str, peer: &str) -> String {
     if target.contains(':') || target == "all" || target.starts_with("minor-") {
         return target.to_owned();
@@ -297,7 +298,8 @@ fn towards(target: &str, peer: &str) -> String {
     }
 }
 
-/// Whether it is an option of `disk-options` and its like that has a value, which may be a word of its own.
+/// True if `name` is a non-boolean option of `disk-options` or a similar command, whose value may be a separate
+/// argument.
 fn is_setting(name: &str) -> bool {
     let found = Settable::ALL.iter().find_map(|settable| settable.find(name));
     found.is_some_and(|spec| spec.kind != Kind::Boolean)
@@ -320,7 +322,7 @@ fn dry_run(verb: &str) -> Complaint {
 }
 
 impl Words {
-    /// Waits are as long as the configuration says, or the options.
+    /// Builds a wait command, whose timeouts come from its options or else the configuration.
     fn wait(self, command: &'static str) -> Result<Asked, Complaint> {
         let typed = Typed::of(command, &self.options).map_err(usage)?;
         Ok(Asked::Wait { tool: Tool::Drbdadm, command, typed, common: self.common, targets: self.targets })
@@ -350,7 +352,7 @@ mod tests {
         understood(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
-    /// The commands of `shimai`, with a slash between them.
+    /// Returns the `shimai` commands that `line` translates to, separated by slashes.
     fn commands(line: &str) -> String {
         match asked(line) {
             Ok(Asked::Commands(commands)) => {

@@ -1,13 +1,13 @@
-//! `drbdsetup`: what there is to be seen and switched at the kernel's module. Resources have names; volumes have a minor
-//! number, peers a node id.
+//! Parses a `drbdsetup` command line, for queries and state changes. It identifies resources by name, volumes by minor
+//! number and peers by node ID.
 
 use super::wait::Typed;
 use super::{Asked, Complaint, OWN_OPTIONS, Tool, flag, option, refuse_unserved, take_net_timeout};
 
-/// Exit code: wrong usage, which is another one than that of `drbdadm`.
+/// Exit code: wrong usage. It differs from that of `drbdadm`.
 const EXIT_USAGE: u8 = 20;
 
-/// What a command is told to be about.
+/// The positional arguments that a command takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     /// `[RESOURCE|all]`
@@ -22,7 +22,7 @@ enum Form {
     Minor,
 }
 
-/// The command, that of `shimai`, and what it is about.
+/// Each `drbdsetup` command, with its `shimai` equivalent and its argument form.
 const COMMANDS: [(&str, &str, Form); 36] = [
     ("status", "status", Form::Any),
     ("events2", "events2", Form::Any),
@@ -62,7 +62,7 @@ const COMMANDS: [(&str, &str, Form); 36] = [
     ("peer-device-options", "peer-device-options", Form::PeerVolume),
 ];
 
-/// Commands that are not served, and what does what they are called for.
+/// The unsupported commands, each with the alternative.
 const REFUSED: [(&str, &str); 2] = [
     (
         "show",
@@ -84,7 +84,7 @@ impl Form {
     }
 }
 
-/// What the words after the program's name mean.
+/// Parses the arguments of `drbdsetup`.
 pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
     let (mut common, mut options, mut positional) = (Vec::new(), Vec::new(), Vec::new());
     let mut rest = words.iter();
@@ -115,7 +115,7 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
         )));
     };
     if verb == "events2" {
-        // They have none.
+        // Events have no colours.
         options.retain(|option| option != "--color=never" && option != "--color=auto");
     }
     if command == "sh-status" {
@@ -163,7 +163,7 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
     }
 }
 
-/// The number of a device, written as a number or by its usual name.
+/// Parses a minor number, written as `N` or `/dev/drbdN`.
 fn minor(word: &str) -> Option<u32> {
     word.strip_prefix("/dev/drbd").unwrap_or(word).parse().ok()
 }
@@ -201,7 +201,7 @@ mod tests {
         understood(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
-    /// The command of `shimai`, behind it the peer that there must be.
+    /// Returns the `shimai` command that `line` translates to, followed by `@` and the required peer, if any.
     fn command(line: &str) -> String {
         fn words(asked: Asked) -> String {
             match asked {

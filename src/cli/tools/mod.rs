@@ -1,9 +1,7 @@
-//! The program under the names of DRBD's own tools: what monitoring and cluster agents call, answered by the daemon. The same for the
-//! tools that agents of the cluster manager call.
+//! Emulates DRBD's tools, which monitoring and resource agents call, and the Pacemaker tools that agents call.
 //!
-//! A command line of `drbdadm` or `drbdsetup` is translated into command lines of `shimai` ([`Asked::Commands`]), or is a
-//! question about the configuration (`shell`). What these tools do to the kernel's module has no counterpart and is
-//! refused.
+//! A `drbdadm` or `drbdsetup` command line is either translated into `shimai` command lines ([`Asked::Commands`]) or is
+//! a configuration query (`shell`). Commands that manage the kernel module have no equivalent and are refused.
 
 mod drbdadm;
 mod drbdsetup;
@@ -21,19 +19,19 @@ use super::changes::NET_TIMEOUT;
 use super::dispatch::{carry_out, understood};
 use crate::cluster::agent;
 
-/// One of the tools.
+/// A tool that the program emulates when it is invoked under that name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
-    /// Which reads the configuration.
+    /// `drbdadm`, which reads the configuration.
     Drbdadm,
-    /// Which does not, and names minors and peers by number.
+    /// `drbdsetup`, which does not read the configuration, and identifies minors and peers by number.
     Drbdsetup,
-    /// By which agents talk to their cluster manager.
+    /// A Pacemaker tool that agents use to talk to the cluster manager.
     OfManager(agent::tools::Tool),
 }
 
 impl Tool {
-    /// The tool that the program was called as, whatever folder it is in.
+    /// Returns the tool that the file name of `program` selects, in any directory.
     #[must_use]
     pub fn named(program: &OsStr) -> Option<Self> {
         match Path::new(program).file_name()?.to_str()? {
@@ -51,7 +49,7 @@ impl Tool {
         }
     }
 
-    /// Does what was typed, without the program's name.
+    /// Runs the tool. `words` excludes the program name.
     #[must_use]
     pub fn run(self, words: impl IntoIterator<Item = OsString>) -> ExitCode {
         let words: Vec<String> = words.into_iter().map(|word| word.to_string_lossy().into_owned()).collect();
@@ -83,18 +81,18 @@ pub fn run_as_tool(program: &OsStr, words: impl IntoIterator<Item = OsString>) -
     Some(ExitCode::from(pacemaker::run(name, &words)))
 }
 
-/// What a command line means.
+/// A parsed command line of an emulated tool.
 #[derive(Debug, PartialEq, Eq)]
 enum Asked {
-    /// Commands of `shimai`, without its name, each about one target; the highest exit code counts.
+    /// `shimai` command lines without the program name, one per target. The highest exit code is returned.
     Commands(Vec<Vec<String>>),
-    /// Waits of `shimai`, which end after a time. What was not typed is configured, if the tool reads the configuration.
+    /// A wait command with timeouts. Timeouts that were not given come from the configuration, if the tool reads it.
     Wait { tool: Tool, command: &'static str, typed: wait::Typed, common: Vec<String>, targets: Vec<String> },
-    /// One of the others, about a resource that must have a peer with this node id.
+    /// Runs `asked` after checking that the resource has a peer with this node ID.
     OfPeer { peer: u8, resource: String, common: Vec<String>, asked: Box<Self> },
-    /// About the configuration.
+    /// A query about the configuration (`drbdadm sh-…`).
     Shell { query: shell::Query, common: Vec<String>, targets: Vec<String> },
-    /// This text.
+    /// Prints this text.
     Text(String),
 }
 
@@ -116,16 +114,16 @@ impl Asked {
     }
 }
 
-/// Does what `shimai` would do with these words; its exit code.
+/// Runs `words` as a `shimai` command line, and returns the exit code.
 fn shimai(words: Vec<String>) -> u8 {
     understood(full(words)).map_or_else(
         |exit| exit,
         |mut arguments: Arguments| {
-            // Scripts that know DRBD's tools do not expect to be asked.
+            // Scripts written for DRBD's tools do not expect a prompt.
             match &mut arguments.command {
                 Command::InvalidateRemote(options) => options.yes = true,
                 Command::Primary(options) => options.yes = true,
-                // DRBD's tools know nothing of a cluster.
+                // DRBD's tools show no cluster status.
                 Command::Status(options) => options.volumes = true,
                 _ => {}
             }
@@ -134,7 +132,7 @@ fn shimai(words: Vec<String>) -> u8 {
     )
 }
 
-/// What `shimai` takes from common options and the environment, whatever the command.
+/// Parses only the common options and environment variables of `shimai`, using a dummy command.
 fn arguments(common: Vec<String>) -> Result<Arguments, Complaint> {
     let words = full(common.into_iter().chain(["sample-config".to_owned()]).collect());
     understood(words).map_err(|exit| Complaint { sentence: String::new(), exit })
@@ -144,21 +142,21 @@ fn full(words: Vec<String>) -> impl Iterator<Item = OsString> {
     ["shimai".to_owned()].into_iter().chain(words).map(OsString::from)
 }
 
-/// Why nothing, or nothing more, is done.
+/// An error that ends the command, with its message and exit code.
 #[derive(Debug, PartialEq, Eq)]
 struct Complaint {
-    /// Empty if it has been said.
+    /// The message, or empty if it has already been printed.
     sentence: String,
     exit: u8,
 }
 
-/// An option as it was typed: its name without dashes and what was written behind `=`.
+/// Splits `--name[=value]` into its name and value. Returns `None` if `word` is not a long option.
 fn option(word: &str) -> Option<(&str, Option<&str>)> {
     let name = word.strip_prefix("--").filter(|name| !name.is_empty())?;
     Some(name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value))))
 }
 
-/// Options of DRBD's tools that are not served: command, option, why.
+/// The unsupported options of DRBD's tools: command, option and reason.
 const UNSERVED: [(&str, &str, &str); 4] = [
     ("secondary", "--force", "it would remove the volume while applications have it open; stop them first"),
     ("connect", "--tentative", "`why` shows what a connection would decide"),
@@ -166,13 +164,13 @@ const UNSERVED: [(&str, &str, &str); 4] = [
     ("adjust", "--skip-disk", "use `connect` for the connection only"),
 ];
 
-/// Refuses an option that DRBD's command has and ours has not, with what does it instead.
+/// Refuses an option listed in `UNSERVED`, with the alternative.
 fn refuse_unserved(command: &str, options: &[String]) -> Result<(), String> {
     let found = UNSERVED.iter().find(|(of, option, _)| *of == command && options.iter().any(|typed| typed == option));
     found.map_or(Ok(()), |(_, option, why)| Err(format!("{command} {option} is not supported: {why}")))
 }
 
-/// `--timeout` of `net-options` is that of the connection, not how long the command may take.
+/// For `net-options`, turns `--timeout` into `--net-timeout`: there it is the connection's timeout, not the command's.
 fn take_net_timeout(command: &str, common: &mut Vec<String>, options: &mut Vec<String>) {
     if command != "net-options" {
         return;
@@ -183,11 +181,11 @@ fn take_net_timeout(command: &str, common: &mut Vec<String>, options: &mut Vec<S
     }
 }
 
-/// Options of DRBD's tools that say `yes` or `no`; those of `shimai` are there or not.
+/// Options that take `yes` or `no` in DRBD's tools, but are plain flags in `shimai`.
 const FLAGS: [&str; 6] =
     ["force", "discard-my-data", "clear-bitmap", "assume-clean", "assume-peer-has-space", "tentative"];
 
-/// An option as `shimai` takes it, if there is anything to say.
+/// Converts an option to `shimai`'s form. Returns `None` for a flag set to `no`.
 fn flag(word: &str) -> Option<String> {
     match option(word) {
         Some((name, Some("yes"))) if FLAGS.contains(&name) => Some(format!("--{name}")),
@@ -196,7 +194,7 @@ fn flag(word: &str) -> Option<String> {
     }
 }
 
-/// Options of `shimai` that it has under every name, each with a value.
+/// The `shimai` options that the emulated tools also accept. Each takes a value.
 const OWN_OPTIONS: [&str; 3] = ["node", "run-dir", "timeout"];
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `drbdadm sh-…`: what scripts want to know of the configuration, a value a line.
+//! `drbdadm sh-…`: configuration queries for scripts, which print one value per line.
 
 use std::io::{ErrorKind, Write};
 
@@ -10,35 +10,35 @@ use crate::config::{MetaDisk, ResolveError, Resource, Volume};
 
 /// Exit code: an unknown resource, wrong usage.
 const EXIT_USAGE: u8 = 1;
-/// Exit code: the configuration has faults.
+/// Exit code: the configuration is invalid.
 const EXIT_CONFIGURATION: u8 = 10;
-/// Exit code: it could not be tried.
+/// Exit code: the command could not be executed.
 const EXIT_EXECUTION: u8 = 20;
 
-/// A question.
+/// A `drbdadm sh-…` query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Query {
-    /// Whether the configuration can be read.
+    /// `sh-nop` only checks that the configuration can be read.
     Nothing,
-    /// The names of all resources of this node, on one line each.
+    /// The names of all resources of this node, one per line.
     Resources,
-    /// The name.
+    /// The resource's name.
     Resource,
     /// The replicated device.
     Device,
-    /// Its minor number.
+    /// The replicated device's minor number.
     Minor,
     /// The backing device.
     LowerDevice,
     /// The device that the metadata is on.
     MetaDevice,
-    /// Where on it: `internal`, `flexible` or the index of a slot.
+    /// The metadata's position on its device: `internal`, `flexible` or a slot index.
     MetaIndex,
     /// This node's address.
     Address,
     /// Names for udev.
     Udev,
-    /// What the kernel's module would be loaded with.
+    /// The parameters that the kernel module would be loaded with.
     ModuleParameters,
     /// The resource below a stacked one.
     LowerResource,
@@ -60,7 +60,7 @@ impl Query {
         Self::LowerResource,
     ];
 
-    /// The question of that name.
+    /// Returns the query with this command name.
     pub(super) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|query| query.name() == name)
     }
@@ -82,12 +82,12 @@ impl Query {
         }
     }
 
-    /// Whether it is about resources at all.
+    /// True if the query requires a resource argument.
     pub(super) const fn needs_target(self) -> bool {
         !matches!(self, Self::Nothing | Self::Resources | Self::ModuleParameters)
     }
 
-    /// The answer about a volume.
+    /// Returns the query's output lines for one volume.
     fn of_volume(self, resource: &Resource, volume: &Volume) -> Result<Vec<String>, Complaint> {
         let device = volume.device_name.clone().unwrap_or_else(|| format!("drbd{}", volume.minor));
         let name = &resource.name;
@@ -120,7 +120,7 @@ impl Query {
                     MetaDisk::Indexed(_, index) => vec![index.to_string()],
                 }
             }
-            // One of each path.
+            // One address per path.
             Self::Address => resource
                 .peers
                 .iter()
@@ -144,14 +144,14 @@ impl Query {
     }
 }
 
-/// Prints the answer about each target; the exit code.
+/// Prints the query's result for each target, and returns the exit code.
 pub(super) fn answer(common: &Common, query: Query, targets: &[String]) -> Result<u8, Complaint> {
     let everything = Target { resource: None, volume: None };
     if !query.needs_target() {
         if !targets.is_empty() {
             remark!("This command will ignore resource names!");
         }
-        // Ignored or not, they have to be there.
+        // The targets are ignored, but must still exist.
         for typed in targets {
             let target = parsed(common, typed)?;
             each(common, &target, |resource| match (target.volume, &resource.volumes[..]) {
@@ -190,7 +190,7 @@ pub(super) fn parsed(common: &Common, typed: &str) -> Result<Target, Complaint> 
     named::plain(common, typed.parse().map_err(usage)?).map_err(execution)?.map_err(said)
 }
 
-/// Prints the answer about a resource, or about one of its volumes.
+/// Prints the query's result for a resource, or for its volume `number`.
 fn tell(query: Query, resource: &Resource, number: Option<u16>) -> Result<(), Complaint> {
     let name = &resource.name;
     let is_meant = |volume: &&Volume| number.is_none_or(|number| number == volume.number.0);
@@ -201,12 +201,12 @@ fn tell(query: Query, resource: &Resource, number: Option<u16>) -> Result<(), Co
         (None, Query::Udev) if volumes.len() != 1 => {
             Err(usage(format!("sh-udev needs one volume: try sh-udev minor-<minor_number> or sh-udev {name}/<vnr>")))
         }
-        // What is known of the first volumes is told before the complaint about a later one.
+        // Print the results of earlier volumes even if a later one fails.
         _ => volumes.into_iter().try_for_each(|volume| print(&query.of_volume(resource, volume)?)),
     }
 }
 
-/// Does something with each resource that is meant; the exit code of those that cannot be understood.
+/// Runs `act` on each target resource. Returns the exit code caused by resources that could not be resolved.
 fn each(
     common: &Common,
     target: &Target,
@@ -228,7 +228,7 @@ fn each(
     Ok(meant.exit)
 }
 
-/// How many devices the kernel's module would be told to expect.
+/// Returns the `minor_count` parameter that the kernel module would get.
 fn minor_count(common: &Common) -> Result<u32, Complaint> {
     const DEFAULT: u32 = 32;
     let config = configuration::load(common).map_err(said)?;
@@ -236,7 +236,7 @@ fn minor_count(common: &Common) -> Result<u32, Complaint> {
     Ok(line.and_then(|line| line.value.parse().ok()).unwrap_or(DEFAULT))
 }
 
-/// The resources and volumes that are to be waited for, each with how long the configuration says.
+/// Expands `targets` to single resources or volumes, each with its configured wait timeouts.
 pub(super) fn waits(common: &Common, targets: &[String]) -> Result<Vec<(Target, Patience)>, Complaint> {
     let mut found = Vec::new();
     for typed in targets {
@@ -250,7 +250,7 @@ pub(super) fn waits(common: &Common, targets: &[String]) -> Result<Vec<(Target, 
     Ok(found)
 }
 
-/// That the resource has a peer with that node id.
+/// Checks that the resource has a peer with this node ID.
 pub(super) fn has_peer(common: &Common, name: &str, peer: u8) -> Result<(), Complaint> {
     let target = Target { resource: Some(name.into()), volume: None };
     each(common, &target, |resource| {
@@ -272,12 +272,12 @@ fn execution(error: anyhow::Error) -> Complaint {
     Complaint { sentence: format!("{error:#}"), exit: EXIT_EXECUTION }
 }
 
-/// What stands on standard error already.
+/// Builds the error for a failure whose message has already been printed.
 fn said(exit: u8) -> Complaint {
     Complaint { sentence: String::new(), exit }
 }
 
-/// Prints lines; a reader that has seen enough is none of our business.
+/// Prints `lines`, ignoring a closed pipe.
 fn print(lines: &[String]) -> Result<(), Complaint> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
     match std::io::stdout().write_all(crate::cli::administer::escaped_on_terminal(&text).as_bytes()) {

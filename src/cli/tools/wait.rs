@@ -1,7 +1,7 @@
-//! `wait-connect` and `wait-sync` as DRBD's tools know them: how long they go on depends on how this node went down.
+//! `wait-connect` and `wait-sync` as in DRBD's tools, where the timeout depends on how this node went down.
 //!
-//! A node that crashed as a Primary without its peer will hardly find it now, and a peer whose disk is old has nothing that
-//! is missing here. The daemon says what the disks remember; the limits are those of the section `startup`.
+//! A node that crashed as Primary without its peer is unlikely to find it now, and an Outdated peer has no data that
+//! this node lacks. The daemon reports which case the metadata shows, and the `startup` section sets the timeouts.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::config::Startup;
 use crate::control::status::{Parting, ResourceStatus};
 use crate::control::{Request, Response, Verb};
 
-/// Options of the section `startup` that were typed; 0 seconds are for ever.
+/// The `startup` options given on the command line. A timeout of 0 seconds means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Typed {
     ordinary: Option<u64>,
@@ -22,7 +22,7 @@ pub(super) struct Typed {
 }
 
 impl Typed {
-    /// What the options of a command say.
+    /// Parses the options of a wait command.
     pub(super) fn of(command: &str, options: &[String]) -> Result<Self, String> {
         let mut typed = Self::default();
         for word in options {
@@ -43,13 +43,14 @@ fn seconds(value: &str) -> Result<u64, String> {
     value.parse().map_err(|_| format!("invalid number of seconds {value:?} (0 waits forever)"))
 }
 
-/// How long to wait for a peer, by how we have parted; `None` is for ever.
+/// The timeouts for waiting for a peer: `wfc-timeout`, `degr-wfc-timeout` (`alone`) and `outdated-wfc-timeout`. `None`
+/// means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Patience {
     ordinary: Option<Duration>,
     alone: Option<Duration>,
     peer_outdated: Option<Duration>,
-    /// Also while nobody looks for it.
+    /// True to keep waiting while the resource is StandAlone.
     after_sb: bool,
 }
 
@@ -65,7 +66,8 @@ impl From<&Startup> for Patience {
 }
 
 impl Patience {
-    /// What was typed counts first, and the ordinary limit for those that were not. None is longer than that one.
+    /// Applies the command-line options. `--wfc-timeout` also replaces the timeouts that were not given, and no timeout
+    /// exceeds the ordinary one.
     fn overruled(self, typed: Typed) -> Self {
         let limit = |seconds| Some(Duration::from_secs(seconds)).filter(|limit| !limit.is_zero());
         let ordinary = typed.ordinary.map_or(self.ordinary, limit);
@@ -81,7 +83,7 @@ impl Patience {
         }
     }
 
-    /// The limit for these resources: that of the volume which may take longest.
+    /// Returns the timeout for these resources: the longest that applies to any of their volumes.
     fn limit(self, statuses: &[ResourceStatus]) -> Option<Duration> {
         let volumes = statuses.iter().flat_map(|status| &status.peers).flat_map(|peer| &peer.volumes);
         let limits = volumes.map(|volume| match volume.parting {
@@ -93,7 +95,7 @@ impl Patience {
     }
 }
 
-/// Waits for one target after the other, each until its own limit has passed since the first was begun.
+/// Waits for each target in turn. All timeouts count from the start of the first wait.
 pub(super) fn wait(
     tool: Tool,
     command: &str,
@@ -114,11 +116,11 @@ pub(super) fn wait(
     for (target, configured) in waits {
         let patience = configured.overruled(typed);
         let left = |limit: Duration| limit.saturating_sub(begun.elapsed());
-        // If nothing is told, the wait itself says why.
+        // If the status request fails, the wait command reports the error.
         let statuses = statuses(&common, &target, patience.ordinary.map(left)).unwrap_or_default();
         let mut words = words.to_vec();
         if let Some(limit) = patience.limit(&statuses) {
-            // Begun seconds count.
+            // Round up to whole seconds.
             let seconds = left(limit).as_millis().div_ceil(1000).max(1);
             words.extend(["--timeout".to_owned(), seconds.to_string()]);
         }
@@ -147,7 +149,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A resource with a volume for each of these.
+    /// Builds a status with one volume for each of `partings`.
     fn parted(partings: &[Parting]) -> ResourceStatus {
         let volume = |parting: &Parting| json!({"number": 0, "replication": "WFConnection", "peer_disk": "DUnknown", "parting": parting});
         serde_json::from_value(json!({
@@ -178,7 +180,7 @@ mod tests {
             (CONFIGURED, "", &[Alone], Some(20)),
             (CONFIGURED, "", &[PeerOutdated], Some(10)),
             (CONFIGURED, "", &[PeerOutdated, Alone], Some(20)),
-            // Nothing is known.
+            // The status has no volumes.
             (CONFIGURED, "", &[], Some(60)),
             (CONFIGURED, "--wfc-timeout=90", &[Alone], Some(90)),
             (CONFIGURED, "--wfc-timeout=5", &[PeerOutdated], Some(5)),
