@@ -1,4 +1,4 @@
-//! Options of one place, inherited and defaulted, as plain values.
+//! Converts the options of one scope to typed values, applying inheritance and defaults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::value::{
     RrConflict, Startup,
 };
 
-/// Files of DRBD 8.3 have smaller activity logs than today's format takes; like the tools, we read them and use this.
+/// The smallest activity log. DRBD 8.3 files may ask for less; like DRBD's tools, shimai accepts them and uses this
+/// value.
 const AL_EXTENTS_MIN: u32 = 67;
 
-/// Options of one section from several places; later places win.
+/// The effective options of one section, merged from several scopes. Later scopes override earlier ones.
 #[derive(Clone)]
 pub(super) struct Settings<'a> {
     section: Section,
@@ -24,18 +25,18 @@ pub(super) struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
-    /// From the most general place to the most specific one.
+    /// Merges `places`, which are ordered from the most general scope to the most specific.
     pub(super) fn new(section: Section, places: &[&'a Options]) -> Self {
         let lines = places.iter().flat_map(|options| &options.0);
         Self { section, lines: lines.map(|line| (line.spec.name, line)).collect() }
     }
 
-    /// The line that counts for `name`.
+    /// Returns the effective line for the option `name`.
     pub(super) fn line(&self, name: &str) -> Option<&'a OptionLine> {
         self.lines.get(name).copied()
     }
 
-    /// What is written for `name`, not its default.
+    /// Returns the explicitly configured value of `name`, ignoring its default.
     pub(super) fn written(&self, name: &str) -> Option<&'a str> {
         self.line(name).map(|line| line.value.as_str())
     }
@@ -55,7 +56,7 @@ impl<'a> Settings<'a> {
         }
     }
 
-    /// A number in the unit of its option. The parser has checked it.
+    /// Returns a numeric option in its own unit. The parser has already validated it.
     pub(super) fn number(&self, name: &str) -> u64 {
         let limit = self.line(name).and_then(|line| legacy::clamped(line.spec, &line.value));
         limit.or_else(|| number::parse(self.text(name)?, self.unit(name)).ok()).unwrap_or_default()
@@ -82,7 +83,7 @@ impl<'a> Settings<'a> {
         self.text(name) == Some("yes")
     }
 
-    /// A choice; `fallback` is what the table says too, and is reached only if the table lacked a default.
+    /// Returns a keyword option. `fallback` repeats the table's default, and is used only if the table has none.
     fn choice<T>(&self, name: &str, from_word: impl Fn(&str) -> Option<T>, fallback: T) -> T {
         self.text(name).and_then(from_word).unwrap_or(fallback)
     }
@@ -97,7 +98,8 @@ impl<'a> Settings<'a> {
     }
 }
 
-/// `disks`: what the volumes say of `fencing`. The strictest counts, wherever it stands.
+/// Builds the connection options. `disks` holds the volumes' disk settings, because the strictest `fencing` in either
+/// section applies.
 pub(super) fn net(net: &Settings, disks: &[Settings]) -> NetOptions {
     let strictest = disks.iter().filter_map(|disk| disk.written("fencing")).filter_map(Fencing::from_word).max();
     let fencing = net.written("fencing").and_then(Fencing::from_word).max(strictest);
@@ -199,7 +201,8 @@ pub(super) fn resource(options: &Settings) -> ResourceOptions {
     }
 }
 
-/// A timeout that does not grow from wfc to degr to outdated, as the tools see to it; 0 is for ever.
+/// Builds the `startup` options. As in DRBD's tools, the degraded and outdated timeouts are capped at `wfc-timeout`,
+/// and 0 means no limit.
 pub(super) fn startup(options: &Settings) -> Startup {
     let wait = |name| Some(options.duration(name)).filter(|duration| !duration.is_zero());
     let wfc = wait("wfc-timeout");

@@ -1,32 +1,32 @@
-//! Bytes to tokens, each with its place.
+//! Splits a file into tokens, each with its position.
 //!
-//! A fault (a stray character, an open string) becomes a token of its own, so that it is reported only if the parser
-//! reaches it: skipped blocks may hold anything that keeps its braces balanced.
+//! A lexical error, such as a stray character or an unterminated string, becomes a token and is reported only if the
+//! parser reaches it. A `skip` block may therefore contain anything with balanced braces.
 
 use std::fmt;
 use std::sync::Arc;
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
 
-/// Longest bare word.
+/// The maximum length of an unquoted word.
 pub(super) const WORD_LIMIT: usize = 128;
-/// Longest quoted string.
+/// The maximum length of a quoted string.
 pub(super) const STRING_LIMIT: usize = 255;
 
-/// What a token is.
+/// The kind and contents of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TokenKind {
     /// A word; `true` if it was quoted.
     Word(String, bool),
     /// One of `; { } [ ] :`.
     Sign(char),
-    /// Something that is no token.
+    /// A lexical error.
     Fault(Fault),
     /// The end of the file.
     End,
 }
 
-/// What can be wrong within a token.
+/// The kinds of lexical error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Stray(char),
@@ -44,7 +44,7 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// The fault of this token, if it is one.
+    /// Returns the error that this token represents, if any.
     pub(super) fn fault(&self) -> Option<ConfigError> {
         let TokenKind::Fault(fault) = &self.kind else { return None };
         let kind = match fault {
@@ -69,7 +69,7 @@ impl fmt::Display for TokenKind {
     }
 }
 
-/// Whether a byte may stand in a bare word.
+/// True if `byte` is allowed in an unquoted word.
 pub(super) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'.' | b'_' | b'-')
 }

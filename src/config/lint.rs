@@ -1,7 +1,7 @@
-//! What a configuration says that has no effect here, is not served, or is legal and probably not meant.
+//! Finds settings that have no effect, are unsupported, or are valid but probably unintended.
 //!
-//! Single lines are looked at where they stand; what options mean together (`relations`) also through inheritance. What is
-//! served besides options comes from the caller as plain values ([`Served`]).
+//! Single options are checked where they are written. `relations` checks combinations of options after inheritance. The
+//! caller supplies the product's other limits in [`Served`].
 
 pub(super) mod foreign;
 mod relations;
@@ -13,10 +13,10 @@ use super::resolve;
 use super::syntax::{ConnectionConfig, Document, HostKind, OptionLine, Options, Proxy, ResourceConfig, Sections};
 use super::value::Family;
 
-/// What the product serves, as far as a configuration can ask for more.
+/// The product's limits that a configuration can exceed.
 #[derive(Clone, Debug, Default)]
 pub struct Served {
-    /// Peers of one resource.
+    /// The maximum number of peers per resource.
     pub peers_max: usize,
     /// Names of digests for `cram-hmac-alg`.
     pub macs: Vec<&'static str>,
@@ -24,8 +24,7 @@ pub struct Served {
     pub digests: Vec<&'static str>,
 }
 
-/// Options that nobody acts on and whose default says something else than what happens: they are named also where the
-/// default is written.
+/// Ignored options whose default does not describe shimai's behaviour. They are reported even when set to the default.
 const DEFAULTS_NOT_KEPT: &[(Section, &str)] = &[
     (Section::Options, "auto-promote"),
     (Section::Options, "auto-promote-timeout"),
@@ -37,7 +36,7 @@ const DEFAULTS_NOT_KEPT: &[(Section, &str)] = &[
     (Section::Net, "unplug-watermark"),
 ];
 
-/// One remark.
+/// One lint finding, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lint {
     /// The file.
@@ -46,7 +45,7 @@ pub struct Lint {
     pub line: u32,
     /// The column.
     pub column: u32,
-    /// The remark.
+    /// The message.
     pub sentence: String,
 }
 
@@ -56,7 +55,7 @@ impl std::fmt::Display for Lint {
     }
 }
 
-/// All remarks about a document, or about what one of its resources means, in the order of its parts.
+/// Returns all findings for a document, or for the resource `only`, in the order of its sections.
 pub(super) fn document(document: &Document, remarks: &[Remark], only: Option<&str>, served: &Served) -> Vec<Lint> {
     let mut lints = Lints { found: Vec::new(), served };
     for requirement in &document.module_versions {
@@ -89,7 +88,7 @@ impl Lints<'_> {
         self.found.push(Lint { file: place.file.to_string(), line: place.line, column: place.column, sentence });
     }
 
-    /// As `say`; what many resources inherit is said once.
+    /// Like `say`, but skips duplicates, such as a setting that many resources inherit.
     fn say_once(&mut self, place: &Place, sentence: String) {
         let lint = Lint { file: place.file.to_string(), line: place.line, column: place.column, sentence };
         if !self.found.contains(&lint) {
@@ -107,7 +106,7 @@ impl Lints<'_> {
             (Section::Handlers, _, command) if command.contains("invalidate-remote") => {
                 self.say(&line.place, format!("BLIND-INVALIDATE: {}", foreign::BLIND_INVALIDATE));
             }
-            // Nothing is ever reported, so this is what happens.
+            // shimai never reports usage, so `no` is accurate.
             (Section::Global, "usage-count", "no") => {}
             (Section::Net, "cram-hmac-alg", _) => self.algorithm(line, &self.served.macs),
             (Section::Net, "verify-alg", _) => self.verify_algorithm(line),
@@ -136,7 +135,8 @@ impl Lints<'_> {
         }
     }
 
-    /// The nodes only have to name the same one to connect.
+    /// Checks `verify-alg`. An unsupported algorithm prevents only verification: to connect, the nodes just need the
+    /// same name.
     fn verify_algorithm(&mut self, line: &OptionLine) {
         let known = &self.served.digests;
         if !is_served(&line.value, known) {
@@ -224,7 +224,7 @@ impl Lints<'_> {
         }
     }
 
-    /// What a host would be refused when the resource comes up there.
+    /// Reports the problems that each host would have when it brings the resource up.
     fn peers(&mut self, document: &Document, resource: &ResourceConfig) {
         let hosts = resource.hosts.iter().filter(|host| !matches!(host.kind, HostKind::Stacked(_)));
         for host in hosts {

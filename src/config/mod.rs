@@ -1,14 +1,14 @@
-//! DRBD's configuration language (`.res` files): what was written, what it means, and how to print it.
+//! Parses, resolves and prints DRBD's configuration language (`.res` files).
 //!
-//! Text becomes tokens (`lexer`), tokens become what was written with places (`syntax`, `parse`), that is checked as a
-//! whole (`check`), and for one node it becomes plain values (`resolve`, `value`). `options::TABLE` is the one table of
-//! options: parser, range messages, dump, lint and the sample file come from it. DRBD 8.4's and 9's languages are read
-//! as one.
+//! Text is split into tokens (`lexer`) and parsed into a syntax tree with positions (`syntax`, `parse`). The tree is
+//! validated as a whole (`check`), and resolved to plain values for one node (`resolve`, `value`). `options::TABLE`
+//! defines every option for the parser, the range errors, the dump, lint and the sample file. The syntax of DRBD 8.4
+//! and 9 is accepted as one language.
 //!
-//! Invariants: every value in a loaded configuration is within the limits of its option; a dump reads back as the same
-//! dump; no text makes the parser panic.
+//! Invariants: every loaded value is within its option's limits. Dumping a parsed dump gives the same text. No input
+//! makes the parser panic.
 //!
-//! Not here: files (the caller supplies [`Files`]), which addresses this host has (the caller says so), changing anything.
+//! The caller supplies file access ([`Files`]) and this host's addresses. This module applies no changes.
 
 mod check;
 mod dump;
@@ -56,7 +56,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Reads `main_file` and what it includes. The errors are never empty.
+    /// Loads `main_file` and its includes. On failure, the list has at least one error.
     pub fn load(main_file: &str, files: &dyn Files) -> Result<Self, Vec<ConfigError>> {
         let (document, remarks, mut errors) = parse::document(main_file, files);
         if errors.is_empty() {
@@ -68,7 +68,7 @@ impl Config {
         Ok(Self { main_file: main_file.to_owned(), document, remarks, addresses: Vec::new() })
     }
 
-    /// Says which addresses this machine has. Floating hosts are found by them.
+    /// Sets this machine's addresses, which identify its `floating` host section.
     #[must_use]
     pub fn at(self, addresses: Vec<IpAddr>) -> Self {
         Self { addresses, ..self }
@@ -80,7 +80,7 @@ impl Config {
         &self.main_file
     }
 
-    /// Everything as it was written.
+    /// Returns the syntax tree, before inheritance and defaults.
     #[must_use]
     pub fn document(&self) -> &Document {
         &self.document
@@ -98,12 +98,13 @@ impl Config {
         self.document.resources.iter().find(|resource| resource.name == name)
     }
 
-    /// What resource `name` means on `node` (the output of `uname -n`), or as a floating host at [our addresses](Self::at).
+    /// Resolves resource `name` for `node` (the output of `uname -n`), or for the floating host at [this machine's
+    /// addresses](Self::at).
     pub fn resolve(&self, name: &str, node: &str) -> Result<Resource, ResolveError> {
         resolve::resource(&self.document, name, node, &self.addresses)
     }
 
-    /// The configuration as text, as `drbdadm dump` would print it on `node`. It reads back as itself.
+    /// Prints the configuration as `drbdadm dump` would on `node`. The output parses back to the same configuration.
     #[must_use]
     pub fn dump(&self, node: &str) -> String {
         dump::document(&self.document, &self.main_file, |resource| {
@@ -132,7 +133,7 @@ impl Config {
         self.lookup(name).map(|resource| dump_xml::resource(&self.document, resource, node))
     }
 
-    /// What has no effect here, is not served, or is probably not meant; of all resources, or of one.
+    /// Reports settings that have no effect, are unsupported or are probably unintended, in all resources or in `only`.
     #[must_use]
     pub fn lint(&self, only: Option<&str>, served: &Served) -> Vec<Lint> {
         lint::document(&self.document, &self.remarks, only, served)
@@ -151,7 +152,7 @@ impl Config {
         found
     }
 
-    /// Every option the language knows.
+    /// Returns the table of all options.
     #[must_use]
     pub fn options_reference() -> &'static [options::OptionSpec] {
         options::TABLE

@@ -1,14 +1,14 @@
-//! Numbers with suffixes, and whether a value is one its option takes.
+//! Parses numbers with suffixes, and validates option values.
 
 use super::error::ConfigErrorKind;
 use super::options::{Kind, OptionSpec, Unit};
 
-/// Why text is no number of a unit.
+/// The reason why text cannot be parsed as a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotNumber {
-    /// It is no number at all.
+    /// The text is not a number.
     Form,
-    /// It is too large for 64 bits.
+    /// The number does not fit in 64 bits.
     Size,
 }
 
@@ -33,17 +33,17 @@ pub(super) fn parse(text: &str, unit: Unit) -> Result<u64, NotNumber> {
     u64::try_from(bytes.div_ceil(u128::from(unit.scale()))).map_err(|_| NotNumber::Size)
 }
 
-/// A place on a volume as DRBD's tools take it, in sectors: digits, which count sectors, with an optional suffix K, M, G (powers
-/// of 1024 bytes) or s (sectors).
+/// Parses a volume offset or size into sectors, as DRBD's tools do. Plain digits count sectors. The suffixes K, M and G
+/// mean powers of 1024 bytes, and s means sectors.
 ///
 /// # Errors
-/// It is no such number, or too large for 64 bits.
+/// The text is not such a number, or does not fit in 64 bits.
 pub fn sectors(text: &str) -> Result<u64, String> {
     parse(text, Unit::Sector)
         .map_err(|_| format!("invalid number of sectors {text:?}: expected digits, or K, M or G for bytes"))
 }
 
-/// Whether `value` is one that `spec` takes.
+/// Checks that `value` is valid for the option `spec`.
 pub(super) fn check(spec: &OptionSpec, value: &str) -> Result<(), ConfigErrorKind> {
     match spec.kind {
         Kind::Number { unit, min, max } => check_number(spec, value, unit, min, max),
@@ -69,7 +69,7 @@ fn check_number(spec: &OptionSpec, value: &str, unit: Unit, min: u64, max: u64) 
     }
 }
 
-/// All that is said of a wrong value of this option, if it is a secret.
+/// If the option is a secret, returns an error that does not include its value.
 pub(super) fn bad_secret(spec: &OptionSpec) -> Option<ConfigErrorKind> {
     (spec.name == "shared-secret")
         .then(|| ConfigErrorKind::BadSecret { option: spec.name.to_owned(), allowed: spec.allowed() })

@@ -1,16 +1,15 @@
-//! The one table of options.
+//! The table of all configuration options.
 //!
-//! A row says everything about an option: where it stands, what it takes, what it is without being written, which
-//! generation of the language knows it, what it is for in a sentence, and whether this product acts on it today. The
-//! parser, the messages about ranges, the dump, `lint` and the sample file read this table; nothing else knows names or
-//! limits.
+//! Each row gives an option's section, value type, default, DRBD version and description, and whether shimai acts on
+//! it. The parser, range errors, the dump, `lint` and the sample file read this table; no other code defines option
+//! names or limits.
 
 use super::value::{
     AfterSb0Pri, AfterSb1Pri, AfterSb2Pri, Fencing, OnCongestion, OnIoError, OnNoData, OnSuspendedPrimaryOutdated,
     ReadBalancing, ReplicationProtocol, RrConflict,
 };
 
-/// Where options stand.
+/// A configuration section that contains options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Section {
     /// `global { }`
@@ -34,7 +33,7 @@ impl Section {
     pub const ALL: &'static [Self] =
         &[Self::Global, Self::Options, Self::Net, Self::Disk, Self::Startup, Self::Proxy, Self::Handlers];
 
-    /// The keyword.
+    /// Returns the section's keyword.
     #[must_use]
     pub const fn keyword(self) -> &'static str {
         match self {
@@ -49,24 +48,24 @@ impl Section {
     }
 }
 
-/// Options that a command changes while a resource runs.
+/// A group of options that one command can change while a resource runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Settable {
-    /// Those of disks, and of what goes on between a disk and its peer's.
+    /// The disk options, including the peer-device options.
     Disk,
-    /// Those of connections.
+    /// The connection options.
     Net,
-    /// Those of the resource.
+    /// The resource options.
     Resource,
-    /// Those of what goes on between a disk and its peer's.
+    /// The peer-device options, which control the resync with one peer.
     PeerDevice,
 }
 
 impl Settable {
-    /// All of them.
+    /// All option groups.
     pub const ALL: [Self; 4] = [Self::Disk, Self::Net, Self::Resource, Self::PeerDevice];
 
-    /// The command.
+    /// Returns the command that sets this group.
     #[must_use]
     pub const fn command(self) -> &'static str {
         match self {
@@ -77,7 +76,7 @@ impl Settable {
         }
     }
 
-    /// Where they stand in a file.
+    /// Returns the section that holds this group in a file.
     #[must_use]
     pub const fn section(self) -> Section {
         match self {
@@ -90,14 +89,14 @@ impl Settable {
     /// The options, in the order of the table.
     pub fn specs(self) -> impl Iterator<Item = &'static OptionSpec> {
         section(self.section()).filter(move |spec| match self {
-            // Both nodes have to agree on a size: that is the work of `resize`.
+            // Both nodes must agree on the size, so only `resize` changes it.
             Self::Disk => spec.name != "size",
             Self::PeerDevice => PEER_DEVICE.contains(&spec.name),
             Self::Net | Self::Resource => true,
         })
     }
 
-    /// The option of that name, or with that older name.
+    /// Finds an option of this group by its name or an alias.
     #[must_use]
     pub fn find(self, name: &str) -> Option<&'static OptionSpec> {
         self.specs().find(|spec| spec.name == name || spec.aliases.contains(&name))
@@ -108,23 +107,23 @@ impl Settable {
 const PEER_DEVICE: [&str; 7] =
     ["resync-rate", "c-plan-ahead", "c-delay-target", "c-fill-target", "c-max-rate", "c-min-rate", "bitmap"];
 
-/// Which language knows an option.
+/// The DRBD versions that have an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Generation {
     /// DRBD 8.4 only.
     Eight,
     /// DRBD 9 only.
     Nine,
-    /// Both.
+    /// Both DRBD 8.4 and 9.
     Both,
-    /// Neither: it is ours.
+    /// shimai only.
     Ours,
 }
 
-/// What a number without suffix counts, and therefore what is kept.
+/// The unit of a number without a suffix, and of the stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Things.
+    /// A plain count.
     One,
     /// Bytes.
     Byte,
@@ -132,20 +131,20 @@ pub enum Unit {
     Sector,
     /// KiB.
     Kibibyte,
-    /// KiB a second.
+    /// KiB per second.
     KibibytePerSecond,
     /// Seconds.
     Second,
     /// Tenths of a second.
     Tenth,
-    /// Thousandths of a second.
+    /// Milliseconds.
     Millisecond,
     /// Pages of 4 KiB.
     Page,
 }
 
 impl Unit {
-    /// Bytes in one, where a suffix means bytes; 1 elsewhere.
+    /// Returns the unit's size in bytes, for converting suffixed values. It is 1 for units that are not sizes.
     #[must_use]
     pub const fn scale(self) -> u64 {
         match self {
@@ -165,7 +164,7 @@ impl Unit {
         }
     }
 
-    /// What is counted, for people.
+    /// Returns the unit's name for messages.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
@@ -182,62 +181,62 @@ impl Unit {
     }
 }
 
-/// What an option takes.
+/// The type of an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A number.
     Number {
-        /// What it counts.
+        /// The number's unit.
         unit: Unit,
-        /// Least, in that unit.
+        /// The minimum, in `unit`.
         min: u64,
-        /// Most, in that unit.
+        /// The maximum, in `unit`.
         max: u64,
     },
-    /// A number or one of some words.
+    /// A number or a keyword.
     NumberOr {
-        /// Least.
+        /// The minimum.
         min: u64,
-        /// Most.
+        /// The maximum.
         max: u64,
-        /// The words.
+        /// The allowed keywords.
         words: &'static [&'static str],
     },
-    /// One of some words.
+    /// One of these keywords.
     Choice(&'static [&'static str]),
     /// `yes` or `no`; bare means yes, `no-NAME` means no.
     Boolean,
     /// Text of at most that many bytes.
     Text(usize),
-    /// Stands alone.
+    /// The option takes no value.
     Flag,
     /// One word or several.
     Words,
 }
 
-/// One option.
+/// The definition of one option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionSpec {
-    /// Where it stands.
+    /// The section that contains the option.
     pub section: Section,
-    /// Its name.
+    /// The option's name.
     pub name: &'static str,
-    /// What it takes.
+    /// The type and range of the value.
     pub kind: Kind,
-    /// What it is when not written, as it would be written; `None` for unset.
+    /// The default, in file syntax, or `None` if the option is unset by default.
     pub default: Option<&'static str>,
-    /// Which language knows it.
+    /// The DRBD versions that have the option.
     pub generation: Generation,
     /// Older names.
     pub aliases: &'static [&'static str],
-    /// Whether this product acts on it today.
+    /// True if shimai acts on the option.
     pub effect: bool,
-    /// What it is for.
+    /// A one-sentence description.
     pub help: &'static str,
 }
 
 impl OptionSpec {
-    /// What it takes, for messages: `1 to 600 (tenths of a second)`, `A, B, C`, `yes, no`.
+    /// Describes the allowed values for messages: `1 to 600 (tenths of a second)`, `A, B, C`, `yes, no`.
     #[must_use]
     pub fn allowed(&self) -> String {
         match self.kind {
@@ -267,12 +266,12 @@ pub fn section(section: Section) -> impl Iterator<Item = &'static OptionSpec> {
     TABLE.iter().filter(move |spec| spec.section == section)
 }
 
-/// One row, short enough for a line or two.
+/// Defines `TABLE` from compact rows.
 macro_rules! table {
     ($($section:ident { $(
         $name:literal $kind:expr, $default:expr, $generation:ident, $effect:literal, [$($alias:literal)*] $help:literal;
     )+ })+) => {
-        /// Every option of both languages.
+        /// Every option of DRBD 8.4, DRBD 9 and shimai.
         pub const TABLE: &[OptionSpec] = &[$($(OptionSpec {
             section: Section::$section,
             name: $name,

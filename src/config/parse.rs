@@ -1,6 +1,6 @@
-//! Tokens to what was written: the cursor, files and their includes, and sections of options.
+//! The core of the parser: the token cursor, files and includes, and option sections.
 //!
-//! A fault of form ends the reading; faults of value are collected, so that one run names them all.
+//! A syntax error stops parsing. Invalid values are collected, so that one run reports them all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::number;
 use super::options::{self, Kind, OptionSpec, Section};
 use super::syntax::{Document, Located, OptionLine, Options, Proxy, Sections};
 
-/// How deep files may include files; the depth of a file the tools still read.
+/// The maximum include depth, the same as in DRBD's tools.
 const INCLUDE_LIMIT: u32 = 10;
 const TOP_LEVEL: &str = "global, common, resource, skip, include or require-drbd-module-version-…";
 const SECTION_NAMES: [&str; 6] = ["net", "disk", "options", "startup", "handlers", "proxy"];
@@ -29,7 +29,7 @@ pub(super) fn document(main_file: &str, files: &dyn Files) -> (Document, Vec<Rem
     (reader.document, reader.remarks, reader.errors)
 }
 
-/// What all files of a configuration share.
+/// The parser state that all files of a configuration share.
 pub(super) struct Reader<'a> {
     pub(super) files: &'a dyn Files,
     document: Document,
@@ -39,7 +39,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads one file; `named_at` is blamed if it cannot be read.
+    /// Parses one file. If it cannot be read, the error points at `named_at`.
     fn file(&mut self, path: &str, named_at: &Place, depth: u32) -> Result<(), ConfigError> {
         if depth > INCLUDE_LIMIT {
             return Err(ConfigError::new(named_at, ConfigErrorKind::IncludeDepth { limit: INCLUDE_LIMIT }));
@@ -109,14 +109,14 @@ impl Reader<'_> {
     }
 }
 
-/// Reads a file, or blames the place that names it.
+/// Reads a file. An error points at `named_at`, where the file is named.
 fn read(files: &dyn Files, path: &str, named_at: &Place) -> Result<Vec<u8>, ConfigError> {
     files.read(path).map_err(|unreadable| {
         ConfigError::new(named_at, ConfigErrorKind::Unreadable { path: path.to_owned(), reason: unreadable.0 })
     })
 }
 
-/// `name` as seen from the folder of `path`.
+/// Resolves `name` relative to the directory of `path`.
 pub(super) fn beside(path: &str, name: &str) -> String {
     match path.rsplit_once('/') {
         Some((folder, _)) if !name.starts_with('/') => format!("{folder}/{name}"),
@@ -124,7 +124,7 @@ pub(super) fn beside(path: &str, name: &str) -> String {
     }
 }
 
-/// A template file: `common { }` and nothing else.
+/// Parses a template file, which contains only `common { }`.
 pub(super) fn template(
     files: &dyn Files,
     path: &str,
@@ -144,7 +144,7 @@ pub(super) fn template(
     Ok(sections)
 }
 
-/// The body of `common`.
+/// Parses the body of `common`.
 fn common(cursor: &mut Cursor) -> Result<Sections, ConfigError> {
     let mut sections = Sections::default();
     let mut seen = Vec::new();
@@ -164,7 +164,7 @@ fn common(cursor: &mut Cursor) -> Result<Sections, ConfigError> {
     Ok(sections)
 }
 
-/// The version a kernel module would need; there is none here, so only the form is read.
+/// Parses a `require-drbd-module-version-…` statement. Only the syntax is checked, because there is no kernel module.
 fn module_version(cursor: &mut Cursor, word: &str, place: &Place) -> Result<(), ConfigError> {
     let comparison = word.rsplit('-').next().unwrap_or_default();
     if !["eq", "ne", "gt", "ge", "lt", "le"].contains(&comparison) {
@@ -178,7 +178,7 @@ pub(super) fn expected(place: &Place, expected: &str, found: &TokenKind) -> Conf
     ConfigError::new(place, ConfigErrorKind::Expected { expected: expected.to_owned(), found: found.to_string() })
 }
 
-/// An option that belongs into another section than the one it stands in; `None` if it is no option at all.
+/// Returns the error for an option that belongs in another section, or `None` if `word` is not an option.
 pub(super) fn misplaced(word: &str, found_in: &str, place: &Place) -> Option<ConfigError> {
     let sections = Section::ALL.iter().filter(|section| options::find(**section, word).is_some());
     let sections: Vec<&str> = sections.map(|section| section.keyword()).collect();
@@ -205,11 +205,11 @@ pub(super) fn unknown<'a>(
     )
 }
 
-/// Where in a file the reading is.
+/// The parser's position in one file's tokens.
 pub(super) struct Cursor {
     tokens: Vec<Token>,
     at: usize,
-    /// Faults of value so far.
+    /// The invalid values found so far.
     pub(super) errors: Vec<ConfigError>,
     /// Statements so far that are accepted but not applied as written.
     pub(super) remarks: Vec<Remark>,
@@ -233,12 +233,12 @@ impl Cursor {
         self.token().place.clone()
     }
 
-    /// What the next token is instead of `what`.
+    /// Builds the error for finding the next token instead of `what`.
     pub(super) fn wrong(&self, what: &str) -> ConfigError {
         self.token().fault().unwrap_or_else(|| expected(&self.token().place, what, self.peek()))
     }
 
-    /// Takes a word, quoted or not.
+    /// Consumes a word, quoted or not.
     pub(super) fn word(&mut self, what: &str) -> Result<(String, Place), ConfigError> {
         let Token { kind: TokenKind::Word(word, _), place } = self.token() else { return Err(self.wrong(what)) };
         let taken = (word.clone(), place.clone());
@@ -246,7 +246,7 @@ impl Cursor {
         Ok(taken)
     }
 
-    /// Takes a word that names something; bare digits are a number to the tools, and no name.
+    /// Consumes a name. Unquoted digits are an error, because DRBD's tools read them as a number.
     pub(super) fn name(&mut self, what: &str) -> Result<(String, Place), ConfigError> {
         let is_number =
             matches!(self.peek(), TokenKind::Word(word, false) if word.bytes().all(|byte| byte.is_ascii_digit()));
@@ -258,38 +258,38 @@ impl Cursor {
         Ok((name, place))
     }
 
-    /// Takes a character that is no token elsewhere, if it is next.
+    /// Consumes `character`, which is invalid elsewhere, if it is next.
     pub(super) fn take_stray(&mut self, character: char) -> bool {
         let is_next = self.peek() == &TokenKind::Fault(Fault::Stray(character));
         self.at += usize::from(is_next);
         is_next
     }
 
-    /// Takes a sign if it is next.
+    /// Consumes the punctuation `sign` if it is next.
     pub(super) fn take(&mut self, sign: char) -> bool {
         let is_next = self.peek() == &TokenKind::Sign(sign);
         self.at += usize::from(is_next);
         is_next
     }
 
-    /// Takes a sign that must be next.
+    /// Consumes the punctuation `sign`, or fails.
     pub(super) fn sign(&mut self, sign: char) -> Result<(), ConfigError> {
         if self.take(sign) { Ok(()) } else { Err(self.wrong(&format!("'{sign}'"))) }
     }
 
-    /// Takes a word if it is next.
+    /// Consumes the unquoted `word` if it is next.
     pub(super) fn take_word(&mut self, word: &str) -> bool {
         let is_next = matches!(self.peek(), TokenKind::Word(next, false) if next == word);
         self.at += usize::from(is_next);
         is_next
     }
 
-    /// The end of a file that must have come.
+    /// Fails unless the cursor is at the end of the file.
     pub(super) fn end(&self) -> Result<(), ConfigError> {
         if self.peek() == &TokenKind::End { Ok(()) } else { Err(self.wrong("the end of the file")) }
     }
 
-    /// `skip` is taken: passes words and a block with balanced braces.
+    /// Skips the words and the balanced block that follow the keyword `skip`.
     pub(super) fn skip(&mut self) -> Result<(), ConfigError> {
         let mut depth = 0_u32;
         loop {
@@ -306,7 +306,8 @@ impl Cursor {
         }
     }
 
-    /// A section that `common` and resources have; `false` if `word` is none. `seen` holds those there were.
+    /// Parses a section that is valid in both `common` and a resource. Returns false if `word` starts no such section.
+    /// `seen` records earlier sections, to detect duplicates.
     pub(super) fn section(
         &mut self,
         word: &str,
@@ -341,7 +342,7 @@ impl Cursor {
         self.tokens.iter().any(|token| matches!(&token.kind, TokenKind::Word(word, false) if word == keyword))
     }
 
-    /// Notes that `what` stands here; a fault if it stood before.
+    /// Records `what` in `seen`, or reports an error if it is already there.
     pub(super) fn once(&mut self, what: &str, place: &Place, seen: &mut Vec<(String, Place)>) {
         match seen.iter().find(|(other, _)| other == what) {
             Some((_, first)) => {
@@ -352,7 +353,7 @@ impl Cursor {
         }
     }
 
-    /// `protocol C;` outside of a net section.
+    /// Parses `protocol C;` outside a `net` section.
     fn protocol(&mut self, place: &Place) -> Result<Option<OptionLine>, ConfigError> {
         match options::find(Section::Net, "protocol") {
             Some(spec) => self.option_value(spec, false, place.clone()).map(Some),
@@ -360,7 +361,7 @@ impl Cursor {
         }
     }
 
-    /// `{ option value; … }`
+    /// Parses `{ option value; … }`.
     pub(super) fn options(&mut self, section: Section) -> Result<Options, ConfigError> {
         let mut lines = Vec::new();
         self.sign('{')?;
@@ -377,7 +378,7 @@ impl Cursor {
         Ok(Options(lines))
     }
 
-    /// 8.3's section of resync settings: each goes where 8.4 has it.
+    /// Parses DRBD 8.3's `syncer` section, and moves each option to its section in 8.4.
     fn syncer(&mut self, sections: &mut Sections) -> Result<(), ConfigError> {
         self.sign('{')?;
         while !self.take('}') {
@@ -395,7 +396,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// An option whose name is taken, in the first of `sections` that has it.
+    /// Parses the value of the option `word`, looked up in the first of `sections` that has it.
     pub(super) fn option(&mut self, sections: &[Section], word: &str, place: Place) -> Result<OptionLine, ConfigError> {
         if let Some(spec) = sections.iter().find_map(|section| options::find(*section, word)) {
             let line = self.option_value(spec, false, place.clone());
@@ -433,7 +434,7 @@ impl Cursor {
         };
         self.sign(';')?;
         if spec.name == "protocol" {
-            // The one choice that the tools take in either case.
+            // This is the only keyword value that DRBD's tools accept in either case.
             value.make_ascii_uppercase();
         }
         if let Some(limit) = legacy::clamped(spec, &value) {
@@ -458,7 +459,7 @@ impl Cursor {
         Ok((words, place))
     }
 
-    /// `{ options; plugin { … } }`
+    /// Parses `{ options; plugin { … } }`.
     pub(super) fn proxy_options(&mut self, proxy: &mut Proxy) -> Result<(), ConfigError> {
         self.sign('{')?;
         while !self.take('}') {

@@ -1,4 +1,4 @@
-//! Addresses, and what stands between hosts: connections, paths, meshes, proxies.
+//! Parses addresses, connections, paths, meshes and proxies.
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::lexer::{TokenKind, is_word_byte};
@@ -8,11 +8,11 @@ use super::parse_host::VOLUME_MAX;
 use super::syntax::{ConnectionConfig, EndpointConfig, HostProxy, Located, MeshConfig, Options, PathConfig, Proxy};
 use super::value::{Address, Family};
 
-/// The zone of an IPv6 address is the name of an interface, which Linux allows no more.
+/// The longest IPv6 zone. A zone is an interface name, and this is Linux's limit for those.
 const ZONE_BYTES_MAX: usize = 15;
 
 impl Cursor {
-    /// `[family] host:port`
+    /// Parses `[family] host:port`.
     pub(super) fn address(&mut self) -> Result<Address, ConfigError> {
         let family = match self.peek() {
             TokenKind::Word(word, false) => Family::from_name(word),
@@ -55,7 +55,7 @@ impl Cursor {
         Ok(u16::try_from(port).unwrap_or(u16::MAX))
     }
 
-    /// An IPv6 address up to its bracket; colons are tokens of their own.
+    /// Parses an IPv6 address up to its closing bracket. Each colon is a separate token.
     fn bracketed(&mut self) -> Result<String, ConfigError> {
         let mut host = String::new();
         loop {
@@ -71,7 +71,7 @@ impl Cursor {
         }
     }
 
-    /// `proxy` is taken: `on HOST… { inside A; outside A; options { } }`
+    /// Parses `on HOST… { inside A; outside A; options { } }` after the keyword `proxy`.
     pub(super) fn host_proxy(&mut self) -> Result<HostProxy, ConfigError> {
         if !self.take_word("on") {
             return Err(self.wrong("on"));

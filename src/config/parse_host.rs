@@ -1,4 +1,4 @@
-//! Host sections and volumes: who has which device, disk and metadata.
+//! Parses host sections and volumes, with their devices, disks and metadata.
 
 use std::ops::RangeInclusive;
 
@@ -113,7 +113,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Digits without suffix; a number that is not allowed is noted and becomes the largest one.
+    /// Parses a number without a suffix. If it is out of range, records an error and returns the maximum.
     pub(super) fn small_number(&mut self, what: &str, allowed: RangeInclusive<u64>) -> Result<u64, ConfigError> {
         let (word, place) = self.word(&format!("a number from {} to {}", allowed.start(), allowed.end()))?;
         let (option, value) = (what.to_owned(), word.clone());
@@ -130,7 +130,7 @@ impl Cursor {
         }
     }
 
-    /// `volume N { }`, or a line of volume 0 without a block; `false` if `word` is neither.
+    /// Parses `volume N { }`, or a statement of the implicit volume 0. Returns false if `word` is neither.
     pub(super) fn volume_item(
         &mut self,
         volumes: &mut Vec<VolumeConfig>,

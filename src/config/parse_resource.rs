@@ -1,4 +1,4 @@
-//! The body of `resource`.
+//! Parses the body of a `resource` section.
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::files::Files;
@@ -27,7 +27,7 @@ const RESOURCE_WORDS: [&str; 18] = [
 ];
 
 impl Cursor {
-    /// `resource` is taken.
+    /// Parses a resource after the keyword `resource`.
     pub(super) fn resource(&mut self, files: &dyn Files, path: &str) -> Result<ResourceConfig, ConfigError> {
         let (name, place) = self.name("a resource name")?;
         if name.is_empty() || name.len() >= 128 || name.chars().any(char::is_control) {
@@ -82,7 +82,7 @@ impl Cursor {
                 self.sign(';')?;
                 let name = parse::beside(path, &name);
                 let sections = parse::template(files, &name, &at, self)?;
-                // A dump is read elsewhere than where it was made.
+                // Store the canonical path, because a dump may be read from another directory.
                 resource.template = Some((files.canonical(&name), Box::new(sections)));
             }
             _ if self.volume_item(&mut resource.volumes, word, &place)? => {}

@@ -1,7 +1,7 @@
-//! What a resource means on one node: which host section is ours, who the peers are, what is inherited.
+//! Resolves a resource for one node: selects its host section, finds its peers and applies inheritance.
 //!
-//! A more specific place wins: common (or the template instead of it), resource, volume, host's volume; and for a peer:
-//! common, resource, mesh or connection, the connection's volume.
+//! More specific scopes override general ones. The order is: `common` (or the template instead), resource, volume,
+//! host's volume. For a peer it is: `common`, resource, mesh or connection, connection's volume.
 
 use core::net::IpAddr;
 use std::cmp::{Ordering, Reverse};
@@ -18,7 +18,7 @@ use super::syntax::{
 use super::value::{Address, Host, MetaDisk, Peer, PeerVolume, Resource, Volume};
 use crate::model::ids::{NodeId, VolumeNumber};
 
-/// What resource `name` means on `node`, or where none of its hosts has that name, on the host that has one of `addresses`.
+/// Resolves resource `name` for `node`. If no host has that name, uses the floating host with one of `addresses`.
 pub(super) fn resource(
     document: &Document,
     name: &str,
@@ -39,7 +39,8 @@ pub(super) fn resource(
     View { resource, common, me, ids }.resolve()
 }
 
-/// Whether the host name of a configuration is the node's: equal but for case; if only one has a domain, without it.
+/// True if a configured host name matches the node's name, ignoring case. If only one of them has a domain, it is
+/// ignored.
 pub(super) fn is_same_host(written: &str, node: &str) -> bool {
     if written.eq_ignore_ascii_case(node) {
         return true;
@@ -62,8 +63,8 @@ pub(super) fn is_own(host: &HostConfig, node: &str) -> bool {
     }
 }
 
-/// Whether a floating host has one of the node's addresses. The interface of a link-local one does not matter: no other
-/// node's address is on ours.
+/// True if a floating host has one of `addresses`. The zone of a link-local address is ignored, because no interface of
+/// this node has another node's address.
 fn is_at(host: &HostConfig, addresses: &[IpAddr]) -> bool {
     let Some(address) = host.address.as_ref().filter(|_| host.kind == HostKind::Floating) else { return false };
     let written = address.value.host.split('%').next().unwrap_or_default();
@@ -77,7 +78,7 @@ fn own_host<'a>(
 ) -> Result<&'a HostConfig, ResolveError> {
     let exact = |host: &&HostConfig| matches!(&host.kind, HostKind::On(names) if names.iter().any(|name| name == node));
     let name = resource.name.clone();
-    // The surest sign decides.
+    // Try the most reliable match first.
     let signs: [&dyn Fn(&&HostConfig) -> bool; 3] =
         [&exact, &|host| is_own(host, node), &|host| is_at(host, addresses)];
     for is_ours in signs {
@@ -103,7 +104,7 @@ fn own_host<'a>(
     })
 }
 
-/// The node ids of all hosts, in their order; two hosts without any get theirs from their addresses.
+/// Returns the node IDs of all hosts, in order. For two hosts without IDs, derives them from the addresses.
 pub(super) fn node_ids(resource: &ResourceConfig) -> Result<Vec<NodeId>, ResolveError> {
     let name = || resource.name.clone();
     if let [one, other] = resource.hosts.as_slice()
@@ -128,15 +129,15 @@ pub(super) fn node_ids(resource: &ResourceConfig) -> Result<Vec<NodeId>, Resolve
     resource.hosts.iter().map(id).collect()
 }
 
-/// What two hosts without node ids are ordered by: the tools' checksum of the IP address alone, compared as a signed
-/// number, the higher one being node 0. Where both have one address the tools give up; here the lower port is node 0.
+/// Returns the sort key for two hosts without node IDs; the higher key gets node 0. As in DRBD's tools, it is the
+/// signed checksum of the IP address. For equal addresses, where those tools fail, the lower port gets node 0.
 fn node_order(address: &Address) -> (i32, Reverse<u16>) {
     const SEED: u32 = 0x1a65_6f21;
     let checksum = !crc32c::crc32c_append(!SEED, address.host.as_bytes());
     (checksum.cast_signed(), Reverse(address.port))
 }
 
-/// A connection of ours: the peer, both addresses of each path, and what is set for it.
+/// A connection of this node: the peer's index, the address pair of each path, and its options.
 struct Link<'a> {
     peer: usize,
     paths: Vec<(Address, Address)>,
@@ -263,7 +264,7 @@ impl<'a> View<'a> {
         PeerVolume { number: VolumeNumber(volume.number), options }
     }
 
-    /// Every connection of ours: written ones, those of meshes, or the only possible one of two hosts.
+    /// Returns this node's connections: explicit ones, those of meshes, or the implied one between two hosts.
     fn links(&self) -> Result<Vec<Link<'a>>, ResolveError> {
         let mut links = Vec::new();
         for connection in &self.resource.connections {
@@ -284,7 +285,7 @@ impl<'a> View<'a> {
         match (others.next(), others.next()) {
             (None, _) => {}
             (Some(peer), None) => links.push(self.plain_link(peer, None)?),
-            // To run alone is the last thing that whoever wrote three hosts wants.
+            // Three hosts without connections are an error, because running alone is surely not intended.
             (Some(_), Some(_)) => {
                 let hosts = self.resource.hosts.iter().map(HostConfig::name).collect();
                 return Err(ResolveError::Unconnected { name: self.resource.name.clone(), hosts });
@@ -293,7 +294,7 @@ impl<'a> View<'a> {
         Ok(links)
     }
 
-    /// Another host by its name.
+    /// Returns the index of the host called `name`, unless it is this node.
     fn peer_named(&self, name: &str) -> Option<usize> {
         self.resource.hosts.iter().position(|host| host.is_named(name) && !std::ptr::eq(host, self.me))
     }

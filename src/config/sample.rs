@@ -1,4 +1,4 @@
-//! The sample configuration, written from the table: every option with its sentence, its limits and its default.
+//! Generates the sample configuration from the option table, with each option's description, limits and default.
 
 use super::options::{self, Generation, Kind, OptionSpec, Section};
 
@@ -13,7 +13,7 @@ const RESOURCE: &str = "\
 #}
 ";
 
-/// A configuration in which every option stands as a comment.
+/// Returns a configuration that lists every option as a comment.
 pub(super) fn file() -> String {
     let mut text = String::from("# Every option with its default. To change one, remove the # in front of it.\n\n");
     text.push_str("global {\n");

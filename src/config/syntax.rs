@@ -1,4 +1,4 @@
-//! What was written: the tree of a configuration, with places, before any inheritance.
+//! The syntax tree of a configuration, with source positions and before inheritance.
 
 use super::error::Place;
 use super::options::{OptionSpec, Section};
@@ -7,20 +7,20 @@ use super::value::Address;
 /// An option as it was written.
 #[derive(Clone, Debug)]
 pub struct OptionLine {
-    /// Its row of the table.
+    /// The option's definition in the table.
     pub spec: &'static OptionSpec,
     /// Its value without quotes; `yes` and `no` for booleans, empty for flags.
     pub value: String,
-    /// Where.
+    /// The option's position in the file.
     pub place: Place,
 }
 
-/// Options of one kind, wherever they stand.
+/// The option lines of one section, in file order.
 #[derive(Clone, Debug, Default)]
 pub struct Options(pub Vec<OptionLine>);
 
 impl Options {
-    /// The line that counts for `name`: the last one.
+    /// Returns the effective line for `name`, which is the last one.
     #[must_use]
     pub fn line(&self, name: &str) -> Option<&OptionLine> {
         self.0.iter().rev().find(|line| line.spec.name == name)
@@ -45,7 +45,7 @@ pub struct Sections {
 }
 
 impl Sections {
-    /// The options of a section; the global section is elsewhere.
+    /// Returns the options of `section`, or `None` for `global`, which `Document` holds.
     pub(super) fn of(&self, section: Section) -> Option<&Options> {
         match section {
             Section::Global => None,
@@ -62,11 +62,11 @@ impl Sections {
 /// `proxy { options; plugin { … } }`
 #[derive(Clone, Debug, Default)]
 pub struct Proxy {
-    /// Its options.
+    /// The proxy's options.
     pub options: Options,
-    /// Its plugins: words of each line.
+    /// The words of each line in the `plugin` block.
     pub plugins: Vec<Vec<String>>,
-    /// Where the first of them stands.
+    /// The position of the first `plugin` block.
     pub plugin_place: Option<Place>,
 }
 
@@ -75,11 +75,11 @@ pub struct Proxy {
 pub struct ResourceConfig {
     /// Its name.
     pub name: String,
-    /// Where its name stands.
+    /// The position of the resource's name.
     pub place: Place,
     /// Its sections.
     pub sections: Sections,
-    /// The file it takes defaults from, and what stands there.
+    /// The path and contents of the `template-file`, which supplies defaults.
     pub template: Option<(String, Box<Sections>)>,
     /// Volumes that all hosts share.
     pub volumes: Vec<VolumeConfig>,
@@ -98,7 +98,7 @@ pub struct VolumeConfig {
     pub number: u16,
     /// Written without a `volume` block.
     pub implicit: bool,
-    /// Where.
+    /// The volume's position in the file.
     pub place: Place,
     /// The device.
     pub device: Option<DeviceConfig>,
@@ -119,12 +119,12 @@ impl VolumeConfig {
     }
 }
 
-/// Something with its place.
+/// A value with its position in a file.
 #[derive(Clone, Debug)]
 pub struct Located<T> {
-    /// The thing.
+    /// The value.
     pub value: T,
-    /// Where it stands.
+    /// The value's position.
     pub place: Place,
 }
 
@@ -135,7 +135,7 @@ pub struct DeviceConfig {
     pub name: Option<String>,
     /// The minor, written or taken from the name.
     pub minor: u32,
-    /// Where.
+    /// The position of the `device` statement.
     pub place: Place,
 }
 
@@ -144,9 +144,9 @@ pub struct DeviceConfig {
 pub enum MetaConfig {
     /// `internal`
     Internal,
-    /// A device.
+    /// A separate metadata device.
     Device(String),
-    /// A slot of a device.
+    /// An indexed slot on a metadata device.
     Slot(String, u8),
 }
 
@@ -164,9 +164,9 @@ pub enum HostKind {
 /// A host section.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// Whom it is for.
+    /// The machines that the section applies to.
     pub kind: HostKind,
-    /// Where.
+    /// The section's position in the file.
     pub place: Place,
     /// `address`
     pub address: Option<Located<Address>>,
@@ -181,7 +181,7 @@ pub struct HostConfig {
 }
 
 impl HostConfig {
-    /// A name for people.
+    /// Returns the host's name for messages.
     #[must_use]
     pub fn name(&self) -> String {
         match &self.kind {
@@ -191,7 +191,7 @@ impl HostConfig {
         }
     }
 
-    /// Whether `connection` and `connection-mesh` mean this host by `name`.
+    /// True if `name` in a `connection` or `connection-mesh` refers to this host.
     #[must_use]
     pub fn is_named(&self, name: &str) -> bool {
         match &self.kind {
@@ -211,9 +211,9 @@ impl HostConfig {
 /// `proxy on HOST… { inside A; outside A; }`
 #[derive(Clone, Debug)]
 pub struct HostProxy {
-    /// Where the proxy runs.
+    /// The hosts on which the proxy runs.
     pub hosts: Vec<String>,
-    /// Its address toward us.
+    /// The proxy's address toward the local host.
     pub inside: Option<Address>,
     /// Its address toward the peer.
     pub outside: Option<Address>,
@@ -226,18 +226,19 @@ pub struct HostProxy {
 pub struct EndpointConfig {
     /// The host.
     pub host: String,
-    /// Where.
+    /// The endpoint's position in the file.
     pub place: Place,
     /// An address other than the host's.
     pub address: Option<Address>,
     /// A port other than the host's.
     pub port: Option<u16>,
-    /// The proxy on the way.
+    /// The proxy that this endpoint connects through (`via proxy`).
     pub proxy: Option<HostProxy>,
 }
 
 impl EndpointConfig {
-    /// The address that is written here, or follows from a port that is; `None` where that of the host holds.
+    /// Returns the endpoint's explicit address, or the host's address with the endpoint's port. Returns `None` if the
+    /// endpoint sets neither.
     #[must_use]
     pub fn own_address(&self, host: &HostConfig) -> Option<Address> {
         let port_alone = self.port.and(host.address.as_ref()).map(|address| address.value.clone());
@@ -247,10 +248,10 @@ impl EndpointConfig {
     }
 }
 
-/// A connection.
+/// A `connection` section.
 #[derive(Clone, Debug)]
 pub struct ConnectionConfig {
-    /// Where.
+    /// The section's position in the file.
     pub place: Place,
     /// Its paths; each has two ends. The first may stand without a `path` block.
     pub paths: Vec<PathConfig>,
@@ -274,7 +275,7 @@ pub struct PathConfig {
 /// `connection-mesh`
 #[derive(Clone, Debug)]
 pub struct MeshConfig {
-    /// Where.
+    /// The section's position in the file.
     pub place: Place,
     /// Its hosts.
     pub hosts: Vec<Located<String>>,
@@ -286,14 +287,14 @@ pub struct MeshConfig {
     pub volumes: Vec<(u16, Options)>,
 }
 
-/// Everything that was written.
+/// The syntax tree of a whole configuration, including all included files.
 #[derive(Clone, Debug, Default)]
 pub struct Document {
     /// `global { }`
     pub global: Option<Options>,
     /// `common { }`
     pub common: Option<Sections>,
-    /// Versions that a kernel module would need: the statement, and where it stands.
+    /// The `require-drbd-module-version-…` statements, with their positions.
     pub module_versions: Vec<Located<String>>,
     /// Resources in the order of the files.
     pub resources: Vec<ResourceConfig>,

@@ -1,4 +1,4 @@
-//! The language as a whole: load, resolve, refuse, print.
+//! Tests of the whole configuration language: loading, resolving, errors and printing.
 
 use std::time::Duration;
 
@@ -125,7 +125,7 @@ fn hosts_match_without_case_and_by_short_name() {
     }
 }
 
-/// The first one's disk could be another machine's.
+/// Choosing the first match could use another machine's disk.
 #[test]
 fn two_hosts_that_fit_are_not_chosen_from() {
     let two = TWO.replace("on alice", "on n.one.example").replace("on bob", "on n.two.example");
@@ -135,7 +135,7 @@ fn two_hosts_that_fit_are_not_chosen_from() {
     assert_eq!(config.resolve("r", "n.two.example").map(|it| it.me.name).as_deref(), Ok("n.two.example"));
 }
 
-/// One of DRBD 9 for all, one of DRBD 8.4 for this.
+/// `common` uses the DRBD 9 form, and the resource the DRBD 8.4 form.
 #[test]
 fn the_strictest_fencing_counts_wherever_it_stands() {
     let text = format!(
@@ -193,7 +193,7 @@ resource r {
 
 #[test]
 fn two_hosts_without_node_ids_get_them_from_their_addresses() {
-    // As the tools number these pairs.
+    // The expected IDs are those that DRBD's tools assign.
     for (one, other, expected) in [
         ("192.168.1.101:7789", "192.168.1.102:7789", (1, 0)),
         ("10.0.0.1:7789", "10.0.0.2:7789", (0, 1)),
@@ -202,7 +202,7 @@ fn two_hosts_without_node_ids_get_them_from_their_addresses() {
         ("1.2.3.4:5", "6.7.8.9:10", (0, 1)),
         ("ipv6 [fe80::5]:1", "ipv6 [fe80::6]:1", (0, 1)),
         ("ipv6 [::1]:70", "10.0.0.1:70", (1, 0)),
-        // The tools give up here; the port decides.
+        // DRBD's tools fail here; shimai decides by port.
         ("127.0.0.1:7000", "127.0.0.1:7001", (0, 1)),
     ] {
         let host = |name, address| format!("on {name} {{ device minor 0; disk /dev/a; address {address}; }}");
@@ -263,7 +263,7 @@ fn faults_name_their_place_the_range_and_the_nearest_name() {
 
 #[test]
 fn two_volumes_never_share_a_disk() {
-    // The tools find this out when the second one attaches; here it is a fault of the file.
+    // DRBD's tools notice this only when the second volume attaches; shimai refuses the file.
     let volume = |number| format!("volume {number} {{ device minor {number}; disk /dev/a; }}");
     refused(
         &format!("resource r {{ on a {{ {} {} }} }}", volume(0), volume(1)),
@@ -412,7 +412,7 @@ fn a_floating_host_is_found_by_our_address() {
     assert_eq!(mine(&["fe80::2"]).as_deref(), Ok("ipv6 [fe80::2%eth0]:7789"));
     let error = mine(&["127.0.0.1"]).expect_err("nobody is here");
     assert!(error.to_string().contains("is not for node \"uname\""), "{error}");
-    // Who names the node means it, whatever addresses there are.
+    // An explicit node name takes precedence over the machine's addresses.
     let addresses = vec!["10.0.0.1".parse().expect("an address")];
     let other = good(text).at(addresses).resolve("r", "fe80::2%eth0").map(|resource| resource.me.name);
     assert_eq!(other.as_deref(), Ok("ipv6 [fe80::2%eth0]:7789"));
@@ -426,7 +426,7 @@ fn names_of_digits_are_quoted_when_they_are_printed() {
     good(&dump);
 }
 
-/// Remarks about a resource with these sections, without those about options that are not served.
+/// Returns the lint findings for a resource preceded by `sections`, except those about unsupported options.
 fn relations(sections: &str) -> Vec<String> {
     let config = good(&format!("{sections}\nresource r {{ {TWO} }}"));
     let lints = config
@@ -569,7 +569,7 @@ fn what_is_inherited_is_judged_where_it_counts_and_said_once() {
 fn the_sample_file_is_a_configuration_and_stays_one_when_uncommented() {
     let sample = Config::sample_file();
     good(&sample);
-    // A sentence has a blank after its #, an option has none; what has no default shows a placeholder.
+    // A description has a space after `#`, and an option has none. Options without a default show a placeholder.
     let is_option = |line: &&str| !line.trim_start().starts_with("# ") && !line.contains('…');
     let uncommented: Vec<String> = sample.lines().filter(is_option).map(|line| line.replace('#', "")).collect();
     let uncommented = uncommented.join("\n").replace("resource data {", "skip {");
@@ -577,7 +577,7 @@ fn the_sample_file_is_a_configuration_and_stays_one_when_uncommented() {
     assert!(config.document().common.as_ref().is_some_and(|common| common.net.0.len() > 30), "{uncommented}");
 }
 
-/// Words and signs of the language in any order, which reach deeper than arbitrary text does.
+/// Generates random sequences of the language's tokens, which reach deeper into the parser than arbitrary text.
 fn soup() -> impl Strategy<Value = String> {
     let words = [
         "resource",
@@ -645,7 +645,7 @@ fn soup() -> impl Strategy<Value = String> {
     proptest::collection::vec(proptest::sample::select(words.to_vec()), 0..60).prop_map(|words| words.join(" "))
 }
 
-/// Where a resource is defined differs between a file and its dump.
+/// Removes comment lines, because a resource's position differs between a file and its dump.
 fn without_comments(text: &str) -> String {
     text.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("\n")
 }

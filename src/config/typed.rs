@@ -1,7 +1,7 @@
-//! Options that are typed while a resource runs, on top of those of the configuration.
+//! Option overrides that are given on the command line while a resource runs.
 //!
-//! A typed option stands in every place of the resource where its section may stand, behind what is written there: whatever
-//! is inherited from where, it counts. The files stay as they are.
+//! An override is appended to every scope of the resource where its section is valid, so it wins regardless of
+//! inheritance. The files are not changed.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use super::options::{OptionSpec, Section, Settable};
 use super::syntax::{ConnectionConfig, OptionLine, Options, ResourceConfig};
 use super::{Config, number};
 
-/// One option as it was typed.
+/// One option override from the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Typed {
-    /// Of which command.
+    /// The option group, which identifies the command.
     pub of: Settable,
-    /// For one volume only.
+    /// The volume that the override is limited to, if any.
     pub volume: Option<u16>,
     /// Its name.
     pub name: String,
@@ -24,7 +24,8 @@ pub struct Typed {
 }
 
 impl Typed {
-    /// Every option of a command with its default. What has none is unset, or left alone if it cannot be.
+    /// Returns overrides that reset every option of a group to its default. An option without a default is unset, or
+    /// skipped if it cannot be unset.
     pub fn defaults(of: Settable, volume: Option<u16>) -> impl Iterator<Item = Self> {
         let value = |spec: &OptionSpec| spec.default.unwrap_or_default().to_owned();
         let specs = of.specs().filter(move |spec| number::check(spec, &value(spec)).is_ok());
@@ -44,10 +45,11 @@ impl Typed {
 }
 
 impl Config {
-    /// The configuration with options that were typed for a resource; of two for the same the later counts.
+    /// Returns the configuration with the overrides `typed` applied to `resource`. For the same option, the later
+    /// override wins.
     ///
     /// # Errors
-    /// There is no such option, or it does not take that value.
+    /// An option is unknown, or its value is invalid.
     pub fn with(&self, resource: &str, typed: &[Typed]) -> Result<Self, ConfigErrorKind> {
         let mut config = self.clone();
         let mut meant = config.document.resources.iter_mut().filter(|found| found.name == resource);
@@ -61,10 +63,10 @@ impl Config {
     }
 }
 
-/// Whether a typed option is one that its command takes, with that value.
+/// Checks that `name` is an option of the group `of`, and that `value` is valid for it.
 ///
 /// # Errors
-/// It is not.
+/// The option is unknown, or the value is invalid.
 pub fn check_typed(of: Settable, name: &str, value: &str) -> Result<(), ConfigErrorKind> {
     Typed { of, volume: None, name: name.to_owned(), value: value.to_owned() }.line().map(|_| ())
 }
@@ -160,7 +162,7 @@ mod tests {
         let error = |of, name, value| check_typed(of, name, value).unwrap_err().to_string();
         assert!(error(Settable::Net, "pingint", "5").contains("ping-int"));
         assert!(error(Settable::Net, "ping-int", "500").contains("500"));
-        // A size is for `resize`, a disk's option not for its peer.
+        // Only `resize` changes the size, and a disk option is not a peer-device option.
         assert!(check_typed(Settable::Disk, "size", "1G").is_err());
         assert!(check_typed(Settable::PeerDevice, "on-io-error", "detach").is_err());
     }

@@ -1,7 +1,7 @@
-//! What a configuration means: plain values in base units, ready for the daemon.
+//! The resolved configuration: plain values in base units, ready for the daemon.
 //!
-//! Every field is filled, from the file or from the default in `options::TABLE`. Times are `Duration`s, sizes are bytes
-//! unless the name says sectors, rates are bytes a second. Nothing here knows how values are written.
+//! Every field is set, from the file or from the default in `options::TABLE`. Times are `Duration`s, sizes are bytes
+//! unless the name says sectors, and rates are bytes per second. These types do not depend on the file syntax.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::model::ids::{NodeId, VolumeNumber};
 
-/// One row a choice: variant and its word in the file. Gives the enum, its words and the way back.
+/// Defines an enum for a keyword option, with conversions to and from the keywords.
 macro_rules! choices {
     ($(#[$doc:meta])* $type:ident { $($(#[$row:meta])* $variant:ident $word:literal,)+ }) => {
         $(#[$doc])*
@@ -18,10 +18,10 @@ macro_rules! choices {
         pub enum $type { $($(#[$row])* $variant,)+ }
 
         impl $type {
-            /// The words of the configuration language, in DRBD's order.
+            /// All keywords, in DRBD's order.
             pub const WORDS: &'static [&'static str] = &[$($word,)+];
 
-            /// The word of the configuration language.
+            /// Returns the keyword for this value.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $word,)+ }
@@ -41,13 +41,13 @@ macro_rules! choices {
 }
 
 choices! {
-    /// When a write counts as done.
+    /// The replication protocol, which determines when a write is acknowledged.
     ReplicationProtocol {
-        /// Written here, handed to the network.
+        /// After the local write, once the data is handed to the network.
         A "A",
-        /// Written here, received there.
+        /// After the local write, once the peer has received the data.
         B "B",
-        /// Written here and there.
+        /// After both nodes have written the data.
         C "C",
     }
 }
@@ -59,7 +59,7 @@ choices! {
         PassOn "pass_on",
         /// Run the `local-io-error` handler.
         CallLocalIoError "call-local-io-error",
-        /// Give the disk up and serve from the peer.
+        /// Detach the disk and serve from the peer.
         Detach "detach",
     }
 }
@@ -67,59 +67,59 @@ choices! {
 choices! {
     /// What a Primary does before it goes on without its peer.
     Fencing {
-        /// Nothing.
+        /// Continue without fencing.
         DontCare "dont-care",
         /// Call `fence-peer`.
         ResourceOnly "resource-only",
-        /// Freeze, call `fence-peer`, go on when it worked.
+        /// Suspend I/O, call `fence-peer`, and resume when it succeeds.
         ResourceAndStonith "resource-and-stonith",
     }
 }
 
 choices! {
-    /// Split brain, no Primary.
+    /// The split-brain policy when no node is Primary (`after-sb-0pri`).
     AfterSb0Pri {
-        /// Do not decide.
+        /// Disconnect without resolving.
         Disconnect "disconnect",
-        /// The node that became Primary last loses.
+        /// Discard the changes of the node that became Primary last.
         DiscardYoungerPrimary "discard-younger-primary",
-        /// The node that was Primary first loses.
+        /// Discard the changes of the node that became Primary first.
         DiscardOlderPrimary "discard-older-primary",
-        /// A node without changes loses.
+        /// If one node has no changes, resync it from the other.
         DiscardZeroChanges "discard-zero-changes",
-        /// The node with fewer changes loses.
+        /// Discard the changes of the node that has fewer.
         DiscardLeastChanges "discard-least-changes",
-        /// This node loses.
+        /// Discard this node's changes.
         DiscardLocal "discard-local",
-        /// The peer loses.
+        /// Discard the peer's changes.
         DiscardRemote "discard-remote",
     }
 }
 
 choices! {
-    /// Split brain, one Primary.
+    /// The split-brain policy when one node is Primary (`after-sb-1pri`).
     AfterSb1Pri {
-        /// Do not decide.
+        /// Disconnect without resolving.
         Disconnect "disconnect",
-        /// Decide as with no Primary, if the Secondary loses then.
+        /// Apply `after-sb-0pri`, but only if it discards the Secondary's changes.
         Consensus "consensus",
-        /// The Secondary loses.
+        /// Discard the Secondary's changes.
         DiscardSecondary "discard-secondary",
-        /// Decide as with no Primary; a losing Primary calls its handler.
+        /// Apply `after-sb-0pri`. If the Primary loses, it calls `pri-lost-after-sb`.
         CallPriLostAfterSb "call-pri-lost-after-sb",
-        /// Decide as with no Primary, whoever loses.
+        /// Apply `after-sb-0pri`, even if the Primary loses.
         ViolentlyAs0p "violently-as0p",
     }
 }
 
 choices! {
-    /// Split brain, two Primaries.
+    /// The split-brain policy when both nodes are Primary (`after-sb-2pri`).
     AfterSb2Pri {
-        /// Do not decide.
+        /// Disconnect without resolving.
         Disconnect "disconnect",
-        /// Decide as with no Primary; the loser calls its handler.
+        /// Apply `after-sb-0pri`. The losing node calls `pri-lost-after-sb`.
         CallPriLostAfterSb "call-pri-lost-after-sb",
-        /// Decide as with no Primary, whoever loses.
+        /// Apply `after-sb-0pri`, even though a Primary loses.
         ViolentlyAs0p "violently-as0p",
     }
 }
@@ -127,15 +127,15 @@ choices! {
 choices! {
     /// What happens when a decision would make a Primary the sync target.
     RrConflict {
-        /// Stay apart.
+        /// Disconnect.
         Disconnect "disconnect",
         /// Call the `pri-lost` handler.
         CallPriLost "call-pri-lost",
         /// Resynchronise a running Primary.
         Violently "violently",
-        /// Stay apart and try again.
+        /// Disconnect and try to connect again.
         RetryConnect "retry-connect",
-        /// Demote the loser if nobody uses its device.
+        /// In DRBD, demotes the losing node if its device is not in use. shimai treats it like `Disconnect`.
         AutoDiscard "auto-discard",
     }
 }
@@ -153,39 +153,39 @@ choices! {
 }
 
 choices! {
-    /// What a request gets when no good copy is reachable.
+    /// What happens to a request when no up-to-date copy is reachable.
     OnNoData {
-        /// An error.
+        /// The request fails.
         IoError "io-error",
-        /// It waits.
+        /// The request waits.
         SuspendIo "suspend-io",
     }
 }
 
 choices! {
-    /// Who answers reads while both copies are good.
+    /// Which node serves reads while both copies are up to date.
     ReadBalancing {
         /// The local disk.
         PreferLocal "prefer-local",
         /// The peer.
         PreferRemote "prefer-remote",
-        /// In turn.
+        /// Both nodes alternately.
         RoundRobin "round-robin",
-        /// The side with fewer requests under way.
+        /// The node with fewer pending requests.
         LeastPending "least-pending",
         /// The peer while the local disk is congested.
         WhenCongestedRemote "when-congested-remote",
-        /// In turn by 32 KiB stripes.
+        /// Both nodes, alternating by 32 KiB stripes.
         Striping32K "32K-striping",
-        /// In turn by 64 KiB stripes.
+        /// Both nodes, alternating by 64 KiB stripes.
         Striping64K "64K-striping",
-        /// In turn by 128 KiB stripes.
+        /// Both nodes, alternating by 128 KiB stripes.
         Striping128K "128K-striping",
-        /// In turn by 256 KiB stripes.
+        /// Both nodes, alternating by 256 KiB stripes.
         Striping256K "256K-striping",
-        /// In turn by 512 KiB stripes.
+        /// Both nodes, alternating by 512 KiB stripes.
         Striping512K "512K-striping",
-        /// In turn by 1 MiB stripes.
+        /// Both nodes, alternating by 1 MiB stripes.
         Striping1M "1M-striping",
     }
 }
@@ -203,13 +203,13 @@ choices! {
 /// How many nodes make a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quorum {
-    /// No quorum is asked for.
+    /// No quorum is required.
     Off,
     /// More than half.
     Majority,
     /// Every node.
     All,
-    /// That many.
+    /// A fixed number of nodes.
     Count(u8),
 }
 
@@ -226,9 +226,9 @@ pub struct Resource {
     pub options: ResourceOptions,
     /// Its volumes on this node, by number.
     pub volumes: Vec<Volume>,
-    /// Handler name to shell command.
+    /// The shell command of each handler, by handler name.
     pub handlers: BTreeMap<String, String>,
-    /// How long starting waits for peers.
+    /// The timeouts for waiting for peers at startup.
     pub startup: Startup,
     /// File and line of the resource's name.
     pub defined_at: (String, u32),
@@ -239,16 +239,16 @@ pub struct Resource {
 pub struct Host {
     /// Its name as the configuration writes it.
     pub name: String,
-    /// Its number.
+    /// The host's node ID.
     pub node_id: NodeId,
-    /// Where it listens. With several paths or ports: the one of the first connection.
+    /// The address on which the host listens. With several paths or ports, that of the first connection.
     pub address: Address,
 }
 
 /// One end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
-    /// How to reach it.
+    /// The address family.
     pub family: Family,
     /// The IP address, without brackets.
     pub host: String,
@@ -287,9 +287,9 @@ choices! {
         Ipv4 "ipv4",
         /// IPv6.
         Ipv6 "ipv6",
-        /// Dolphin's sockets; parsed, not served.
+        /// Dolphin SuperSockets. Parsed but not supported.
         Ssocks "ssocks",
-        /// Infiniband's sockets direct protocol; parsed, not served.
+        /// InfiniBand Sockets Direct Protocol. Parsed but not supported.
         Sdp "sdp",
     }
 }
@@ -310,19 +310,19 @@ impl Family {
 pub struct Peer {
     /// Its name as the configuration writes it.
     pub name: String,
-    /// Its number.
+    /// The peer's node ID.
     pub node_id: NodeId,
     /// Our end of the connection.
     pub my_address: Address,
-    /// Its end of the connection.
+    /// The peer's end of the connection.
     pub address: Address,
-    /// Further address pairs (ours, its), in the order of the file.
+    /// The address pairs (local, peer) of further paths, in file order.
     pub more_paths: Vec<(Address, Address)>,
     /// Options of the connection.
     pub net: NetOptions,
     /// Per volume: how to resynchronise with this peer.
     pub volumes: Vec<PeerVolume>,
-    /// Per volume: whether the peer has a disk there.
+    /// The volumes for which the peer has no disk.
     pub diskless_volumes: Vec<VolumeNumber>,
 }
 
@@ -402,7 +402,7 @@ pub struct NetOptions {
     pub congestion_fill_sectors: u64,
     pub congestion_extents: u32,
     pub allow_remote_read: bool,
-    /// From the net section (9), else from the disk section (8.4).
+    /// The strictest policy from the `net` section (DRBD 9) and the `disk` section (DRBD 8.4).
     pub fencing: Fencing,
 }
 
@@ -410,7 +410,7 @@ pub struct NetOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
 pub struct DiskOptions {
-    /// 0: as large as the backing device allows.
+    /// The volume's size, or 0 to use the whole backing device.
     pub size_sectors: u64,
     pub on_io_error: OnIoError,
     pub disk_barrier: bool,
@@ -439,15 +439,15 @@ impl DiskOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
 pub struct PeerDeviceOptions {
-    /// Bytes a second.
+    /// The fixed or initial resync rate, in bytes per second.
     pub resync_rate: u64,
-    /// Zero: a fixed rate.
+    /// The rate controller's planning horizon. Zero selects a fixed rate.
     pub c_plan_ahead: Duration,
     pub c_delay_target: Duration,
     pub c_fill_target_sectors: u64,
-    /// Bytes a second.
+    /// The maximum resync rate, in bytes per second.
     pub c_max_rate: u64,
-    /// Bytes a second; 0 is off.
+    /// The resync rate maintained during application I/O, in bytes per second. 0 turns throttling off.
     pub c_min_rate: u64,
     pub bitmap: bool,
 }
@@ -475,7 +475,7 @@ pub struct ResourceOptions {
     pub split_brain_undo_reserve: u64,
 }
 
-/// The `startup` section. `None` waits for ever.
+/// The `startup` section. A timeout of `None` means no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
 pub struct Startup {

@@ -1,5 +1,6 @@
-//! Checkpoints are made on either node, in the midst of writes. Law B1: a disk differs from the image of a checkpoint that its node has
-//! only where that is marked. A world is not whole (L1) before both nodes have the same ones.
+//! Creates checkpoints on either node while writes are running. Invariant B1: a disk differs from the image of a
+//! checkpoint that its node has only in blocks marked as changed. A run has not recovered (L1) until both nodes have
+//! the same checkpoints.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +14,14 @@ use crate::world::World;
 
 #[derive(Default)]
 pub(crate) struct Checkpoints {
-    /// Who has made each, and what its volumes held.
+    /// For each checkpoint, the node that created it and the contents of its volumes at that time.
     images: BTreeMap<CheckpointId, (usize, Vec<Contents>)>,
-    /// By node and volume, while the disk is closed.
+    /// The saved checkpoint data of closed disks, by node and volume.
     pub(crate) kept: BTreeMap<(usize, usize), Bytes>,
 }
 
 impl Checkpoints {
-    /// The world does so to the disks, behind the machines' backs.
+    /// Zeroes a range in all images, when the simulator zeroes it on the disks without the state machines knowing.
     pub(crate) fn blank(&mut self, volume: usize, (start, end): (u64, u64)) {
         self.images.values_mut().for_each(|(_, images)| images[volume].zero(start, end - start));
     }
@@ -32,12 +33,13 @@ impl World {
         process.flat_map(|process| process.resource.checkpoints(volume).keys().copied()).collect()
     }
 
-    /// Whether a node's disks hold all that was asked of them, and it has heard how that went.
+    /// True if a node's disks have no I/O in flight, and the node is not paused, so it has received all completions.
     fn is_at_rest(&self, node: usize) -> bool {
         !self.is_paused(node) && self.nodes[node].disks.iter().all(|disk| disk.is_idle())
     }
 
-    /// A disk has ended something, so others are likely to be busy.
+    /// Randomly checks, creates and deletes checkpoints. Called after a disk completion, when other I/O is likely to be
+    /// in flight.
     pub(crate) fn tend_checkpoints(&mut self) {
         if !self.profile.makes_checkpoints || !self.rng.operator.chance(100) {
             return;
@@ -58,7 +60,7 @@ impl World {
         self.command(node, Command::Checkpoint(id));
     }
 
-    /// Before an attach.
+    /// Gives a node its saved checkpoint data before an attach.
     pub(crate) fn find_checkpoints(&mut self, node: usize, volume: usize) {
         if self.profile.makes_checkpoints {
             let kept = self.checkpoints.kept.remove(&(node, volume));

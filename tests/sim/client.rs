@@ -1,5 +1,5 @@
-//! The applications: bursts of requests to whichever node is Primary, overlapping on purpose, and what they make of the
-//! answers.
+//! The simulated applications. They send bursts of deliberately overlapping requests to the Primary, and check the
+//! replies.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -19,26 +19,26 @@ use crate::oracle::stamp;
 use crate::profile::name;
 use crate::world::{Happening, World};
 
-/// A request that has not been answered.
+/// A request that has had no reply yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Outstanding {
     pub(crate) node: usize,
     pub(crate) life: u32,
     pub(crate) volume: usize,
     pub(crate) asked: Asked,
-    /// The oracle's order at submission.
+    /// The oracle's sequence number at submission.
     pub(crate) order: u64,
-    /// Power losses (of either host) before.
+    /// The number of power losses on either host before submission.
     pub(crate) losses: u64,
-    /// Disks that had come to the other node.
+    /// The number of disk attaches on the other node before submission.
     pub(crate) attaches: u64,
-    /// The node was connected to a good peer at submission, in that session.
+    /// The replication session at submission, if the node was connected and in sync.
     pub(crate) session: Option<u64>,
-    /// The node's own disk was good at submission.
+    /// True if the node's own disk was UpToDate at submission.
     pub(crate) own_disk_good: bool,
 }
 
-/// What was asked.
+/// The kind of a request, with the data needed to check its reply.
 #[derive(Clone, Debug)]
 pub(crate) enum Asked {
     /// A write, trim or write-zeroes with this id.
@@ -46,7 +46,7 @@ pub(crate) enum Asked {
         id: u64,
         fua: bool,
     },
-    /// With the ids that were legal at submission, per sector: on this copy, and on the other.
+    /// A read, with the write IDs that each sector could legally hold at submission, on this copy and on the other.
     Read {
         span: Span,
         legal: Vec<[Vec<u64>; 2]>,
@@ -54,14 +54,14 @@ pub(crate) enum Asked {
     Flush,
 }
 
-/// All applications of a world.
+/// All applications of a simulation run.
 pub(crate) struct Client {
     pub(crate) outstanding: BTreeMap<u64, Outstanding>,
-    /// By volume: where it is open (node and life).
+    /// For each volume, the node and process incarnation on which it is open.
     pub(crate) open: Vec<Option<(usize, u32)>>,
-    /// Nobody may begin anything (the operator wants to demote).
+    /// True while no new requests may start, because the operator wants to demote.
     pub(crate) paused: bool,
-    /// By node: writes of the other one that nobody waits for any more and that may still land here, with their volumes.
+    /// For each node, the other node's abandoned writes that may still reach its disk, as volume and write ID.
     lingering: [Vec<(usize, u64)>; 2],
     next: u64,
     pub(crate) answered: u64,
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// A node that is up and Primary.
+    /// Returns a node that is up and Primary, if any.
     pub(crate) fn primary(&self) -> Option<usize> {
         (0..2).find(|&node| self.facts(node, 0).is_some_and(|facts| facts.role == Role::Primary))
     }
@@ -106,7 +106,7 @@ impl World {
         self.stir(volume);
     }
 
-    /// Applications ask a Primary for some things at once.
+    /// Sends a burst of random requests to a Primary.
     pub(crate) fn stir(&mut self, volume: usize) {
         let primaries: Vec<usize> =
             (0..2).filter(|&node| self.facts(node, 0).is_some_and(|facts| facts.role == Role::Primary)).collect();
@@ -128,7 +128,8 @@ impl World {
         }
     }
 
-    /// What is under way meets what the next connection asks, or a demotion. Its answers are still judged, though nobody hears them.
+    /// Disconnects the client, so that its requests in flight race with the next connection or a demotion. Their
+    /// replies are still checked.
     fn hang_up(&mut self, node: usize, volume: usize) {
         self.count("clients that hung up");
         self.nodes[node].process.iter_mut().for_each(|process| _ = process.connections.remove(&volume));
@@ -206,8 +207,8 @@ impl World {
         self.ask(node, volume, Asked::Read { span, legal }, RequestKind::Read(range));
     }
 
-    /// A copy has lost writes, or will not get those that were on their way: reads that are under way may find what is legal there now,
-    /// whatever replaces that before they are answered.
+    /// Lets reads in flight return the values that are legal on `node` now, even if those are replaced before the
+    /// reply. Called when a copy has lost writes, or will not get those in transit.
     pub(crate) fn let_reads_find(&mut self, node: usize, volume: usize, sectors: impl RangeBounds<u64>) {
         for request in self.client.outstanding.values_mut().filter(|request| request.volume == volume) {
             if let Asked::Read { span, legal } = &mut request.asked {
@@ -245,7 +246,8 @@ impl World {
         self.deliver(node, Event::Request(Request { id: RequestId(id), volume, kind }));
     }
 
-    /// What arrives at the replica. Now and then an application connects anew.
+    /// Passes a request through the NBD layer if the profile uses it, and returns what reaches the replica.
+    /// Occasionally reconnects first.
     fn send_request(&mut self, node: usize, volume: usize, id: u64, kind: RequestKind) -> RequestKind {
         let Some(process) = self.nodes[node].process.as_mut().filter(|_| self.profile.speaks_nbd) else { return kind };
         let rng = &mut self.rng.nbd;
@@ -285,7 +287,7 @@ impl World {
         }
     }
 
-    /// The process is gone, and with it whoever waited for it.
+    /// Abandons the requests of a node whose process has died. The outcome of its writes is uncertain.
     pub(crate) fn abandon_requests(&mut self, node: usize) {
         let lost: Vec<u64> =
             self.client.outstanding.iter().filter(|(_, request)| request.node == node).map(|(&id, _)| id).collect();
@@ -302,7 +304,8 @@ impl World {
         }
     }
 
-    /// The write will not be answered well. Where the other node may be Primary too, it cannot know, and goes on writing meanwhile.
+    /// Marks a failed or abandoned write as uncertain. With two Primaries this is deferred, because the other node does
+    /// not know of the failure and keeps writing.
     fn end_in_doubt(&mut self, node: usize, volume: usize, id: u64) {
         if self.profile.promotes_both && !self.facts(node, volume).is_some_and(|facts| facts.is_connected()) {
             self.client.lingering[1 - node].push((volume, id));
@@ -312,7 +315,8 @@ impl World {
         }
     }
 
-    /// Nothing more can land once the node has seen the connection end, and has written what it had received.
+    /// Finalizes the lingering writes for `node`, once it has seen the disconnect and has written everything that it
+    /// received.
     pub(crate) fn end_lingering(&mut self, node: usize) {
         for (volume, id) in std::mem::take(&mut self.client.lingering[node]) {
             if self.facts(node, volume).is_some_and(|facts| facts.is_connected() || facts.peer_writes > 0) {
@@ -323,7 +327,7 @@ impl World {
         }
     }
 
-    /// Whether an unanswered write touches the block.
+    /// True if a write without a reply overlaps `block`.
     pub(crate) fn is_being_written(&self, volume: usize, block: u64) -> bool {
         let (from, to) = (block * 8, block * 8 + 8);
         self.client.outstanding.values().any(|request| match request.asked {

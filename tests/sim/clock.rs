@@ -1,11 +1,11 @@
-//! A host's clock: it has a rate of its own, and may stand still.
+//! A simulated host clock, which runs at its own rate and can be frozen.
 
 use shimai::model::time::Instant;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     permille: u64,
-    /// At this true time it showed `reading`.
+    /// The true time at which the clock showed `reading`.
     since: u64,
     reading: u64,
     pub(crate) is_still: bool,
@@ -20,7 +20,7 @@ impl Clock {
         Instant::from_nanos(self.reading + if self.is_still { 0 } else { (now - self.since) * self.permille / 1000 })
     }
 
-    /// The first true time at which it shows at least this.
+    /// Returns the first true time at which the clock shows at least `reading`.
     pub(crate) fn when(&self, reading: Instant) -> u64 {
         let ahead = reading.as_nanos().saturating_sub(self.reading).min(u64::MAX / 4000);
         self.since + (ahead * 1000).div_ceil(self.permille)

@@ -1,18 +1,18 @@
-//! Hazards in the files of other tools, and in scripts and runbooks: what guides for Pacemaker, Corosync and keepalived have people write.
+//! Finds hazards in scripts, runbooks and other tools' files: risky steps that guides for Pacemaker, Corosync and
+//! keepalived recommend.
 //!
-//! They are looked through line by line and word by word, and not understood: whatever text is given, nothing is refused. No remark repeats
-//! a secret.
+//! The text is matched by lines and words, not parsed, so no input is refused. No finding includes a secret.
 //!
-//! Not here: the cluster's own configuration (`cluster::words::hazard`).
+//! The cluster's own configuration is checked in `cluster::words::hazard`.
 
 use core::net::IpAddr;
 
 use super::Lint;
 
-/// VRRP sends so many characters of its password.
+/// The number of password characters that VRRP sends.
 const VRRP_PASSWORD_MAX: usize = 8;
 
-/// Before these a `#` is taken for root's prompt.
+/// Commands before which a leading `#` is root's prompt, not a comment.
 const TOOLS: [&str; 5] = ["pcs ", "crm ", "drbdadm ", "cat ", "echo "];
 
 /// A line without its comment.
@@ -22,7 +22,7 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-    /// Whether these words stand in it, one after the other.
+    /// True if the line contains `words` consecutively.
     fn has(&self, words: &[&str]) -> bool {
         self.words.windows(words.len()).any(|window| window == words)
     }
@@ -32,10 +32,10 @@ impl Line<'_> {
     }
 }
 
-/// All that a rule can ask about.
+/// The input that a rule inspects.
 struct Text<'a> {
     lines: Vec<Line<'a>>,
-    /// Hosts of resources, each with an address at which it replicates.
+    /// The resources' hosts, each with a replication address.
     hosts: &'a [(String, IpAddr)],
 }
 
@@ -122,7 +122,7 @@ const RULES: &[Rule] = &[
     },
 ];
 
-/// The same is said of a handler that does it.
+/// The `invalidate-remote` warning, which is also used for handlers that run it.
 pub(super) const BLIND_INVALIDATE: &str =
     "invalidate-remote discards the peer's data even if it is newer; run `shimai why` for a safe command";
 
@@ -145,7 +145,8 @@ fn has_password(line: &Line<'_>) -> bool {
     is_echoed || (line.has(&["auth"]) && line.after("-p").is_some()) || line.words.iter().any(is_written)
 }
 
-/// A line of `/etc/hosts`. Debian gives a machine's own name an address of the loopback, which says nothing.
+/// True if an `/etc/hosts` line gives a host another address than its resources do. Ignores loopback addresses, which
+/// Debian assigns to the machine's own name.
 fn is_other_address(text: &Text<'_>, at: usize) -> bool {
     let Some((first, names)) = text.lines[at].words.split_first() else { return false };
     let Some(address) = first.parse::<IpAddr>().ok().filter(|address| !address.is_loopback()) else { return false };
@@ -155,7 +156,7 @@ fn is_other_address(text: &Text<'_>, at: usize) -> bool {
     })
 }
 
-/// Sentences of a translated manual that runbooks have copied.
+/// True if the line repeats an incorrect rule from a translated manual, which runbooks have copied.
 fn has_wrong_rule(line: &Line<'_>) -> bool {
     let says = |part: &str| line.words.iter().any(|word| word.contains(part));
     says("半数以上") && says("定足数")
@@ -168,7 +169,7 @@ fn has_old_words(line: &Line<'_>) -> bool {
     line.has(&["pcs", "resource", "master"]) || line.words.iter().any(is_old_role)
 }
 
-/// Remarks about a text. `hosts`: those of the resources, with their addresses.
+/// Returns the findings for `text`. `hosts` lists the resources' hosts with their addresses.
 #[must_use]
 pub fn lint_foreign(file: &str, text: &str, hosts: &[(String, IpAddr)]) -> Vec<Lint> {
     let lines = (1..).zip(text.lines()).map(|(number, line)| {

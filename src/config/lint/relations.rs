@@ -1,10 +1,9 @@
-//! Options that are right one by one and wrong together.
+//! Finds options that are valid individually but conflict with each other.
 //!
-//! Each rule sees the options of one scope with what the scope inherits and with defaults: a resource, one of its
-//! connections, one of its volumes. A remark stands at the line that counts for the first of the rule's options that is
-//! written at all; defaults alone break no rule.
+//! Each rule sees one scope (a resource, a connection or a volume) with its inherited options and defaults. A finding
+//! points at the effective line of the rule's first option that is set explicitly. Defaults alone never break a rule.
 //!
-//! Not here: what cannot be read or contradicts itself so that nothing could run (`check`).
+//! Errors that prevent loading are found in `check`.
 
 use std::fmt::Write as _;
 
@@ -14,18 +13,18 @@ use crate::config::options::Section;
 use crate::config::syntax::{Document, OptionLine, Options, ResourceConfig, Sections};
 use crate::config::value::{Fencing, Quorum};
 
-/// All that the rules can ask about.
+/// The effective options of one scope, which the rules inspect.
 struct Scope<'a> {
     options: Settings<'a>,
     net: Settings<'a>,
     disk: Settings<'a>,
     startup: Settings<'a>,
     handlers: Settings<'a>,
-    /// Hosts of the resource; none where there is no resource.
+    /// The number of hosts in the resource, or `None` if the scope has no resource.
     hosts: Option<usize>,
 }
 
-/// What the rule is about, most telling first, and what is wrong, if it is.
+/// A lint rule: the options that it concerns, most relevant first, and a check that returns a message on violation.
 struct Rule {
     about: &'static [(Section, &'static str)],
     fault: fn(&Scope) -> Option<String>,
@@ -159,8 +158,8 @@ const RULES: &[Rule] = &[
     },
 ];
 
-/// A policy that gives up acknowledged writes by itself, where nothing keeps a split brain from happening. Those that follow
-/// `after-sb-0pri` are as good as that one.
+/// Reports a split-brain policy that discards acknowledged writes automatically while no fencing prevents split brains.
+/// Policies that defer to `after-sb-0pri` are covered by the check of that option.
 fn discards(scope: &Scope, name: &str) -> Option<String> {
     let loses = |policy: &&str| policy.starts_with("discard-") && *policy != "discard-zero-changes";
     let policy = scope.net.text(name).filter(loses)?;
@@ -170,27 +169,27 @@ fn discards(scope: &Scope, name: &str) -> Option<String> {
     })
 }
 
-/// A time that must be shorter than another one.
+/// Reports a time option `name` that is not shorter than `other`.
 fn below(net: &Settings, name: &str, other: &str) -> Option<String> {
     let (own, limit) = (net.duration(name), net.duration(other));
     (own >= limit)
         .then(|| format!("{name} ({} s) must be lower than {other} ({} s)", own.as_secs_f64(), limit.as_secs_f64()))
 }
 
-/// A resync rate above the ceiling; a fixed rate has none.
+/// Reports a resync rate above `c-max-rate`. A fixed rate has no such limit.
 fn rates(scope: &Scope, name: &str) -> Option<String> {
     let (own, ceiling) = (scope.disk.number(name), scope.disk.number("c-max-rate"));
     let is_wrong = scope.disk.number("c-plan-ahead") != 0 && ceiling != 0 && own > ceiling;
     is_wrong.then(|| format!("{name} ({own} KiB/s) is above c-max-rate ({ceiling} KiB/s)"))
 }
 
-/// An option of the resync's controller where there is none.
+/// Reports a resync controller option that is set while the controller is off.
 fn unplanned(scope: &Scope, name: &str) -> Option<String> {
     let is_fixed = scope.disk.written(name).is_some() && scope.disk.number("c-plan-ahead") == 0;
     is_fixed.then(|| format!("{name} applies only with c-plan-ahead; while that is 0, resync-rate sets the rate"))
 }
 
-/// The tools cut what is longer; 0 is for ever.
+/// Reports a startup timeout that is longer than `limit`, which DRBD's tools would shorten. 0 means no limit.
 fn patience(scope: &Scope, name: &str, limit: &str) -> Option<String> {
     let of = |name| Some(scope.startup.duration(name).as_secs()).filter(|seconds| *seconds > 0);
     let written = scope.startup.written(name)?;
@@ -202,7 +201,7 @@ fn patience(scope: &Scope, name: &str, limit: &str) -> Option<String> {
     })
 }
 
-/// More nodes than there are.
+/// Reports a quorum count that exceeds the number of hosts.
 fn countable(scope: &Scope, name: &str) -> Option<String> {
     let hosts = scope.hosts?;
     match scope.options.quorum(name) {
@@ -222,7 +221,7 @@ fn redundancy(scope: &Scope) -> Option<String> {
     is_unreliable.then(|| format!("{name} is unreliable while a peer has never been seen; write a number"))
 }
 
-/// The language of DRBD 9 has it in `net`, that of 8.4 in `disk`; the strictest counts.
+/// Returns the strictest `fencing` policy from `net` (DRBD 9) and `disk` (DRBD 8.4).
 fn fencing<'a>(scope: &Scope<'a>) -> Option<&'a str> {
     let written = [scope.net.written("fencing"), scope.disk.written("fencing")];
     written.into_iter().flatten().max_by_key(|word| Fencing::from_word(word))
@@ -271,7 +270,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Remarks about every scope of a document.
+/// Checks every scope of a document, or of the resource `only`.
 pub(super) fn document(document: &Document, only: Option<&str>, lints: &mut Lints) {
     if document.resources.is_empty()
         && let Some(common) = &document.common
@@ -284,7 +283,7 @@ pub(super) fn document(document: &Document, only: Option<&str>, lints: &mut Lint
     }
 }
 
-/// Options that name what is not there. The tools only say so, too.
+/// Reports options that name an undefined resource or host. DRBD's tools also only warn about these.
 fn names(document: &Document, resource: &ResourceConfig, lints: &mut Lints) {
     let is_resource = |name: &str| document.resources.iter().any(|other| other.name == name);
     let volumes = resource.volumes.iter().chain(resource.hosts.iter().flat_map(|host| &host.volumes));
@@ -325,7 +324,7 @@ fn scopes(document: &Document, resource: &ResourceConfig, lints: &mut Lints) {
     for volume in volumes.filter(|volume| !volume.disk_options.0.is_empty()) {
         judge(&[], &[&volume.disk_options]);
     }
-    // What no connection overrides holds for the resource itself.
+    // Without explicit connections, check the resource's own options.
     if links.is_empty() {
         judge(&[], &[]);
     }

@@ -1,7 +1,8 @@
-//! The one service beside the volume: an address that follows its promotion. The product's machine holds it, in a kernel that forgets
-//! it unless it is prolonged, on a segment where nobody answers when asked who has it: leases alone keep two holders apart.
+//! The simulation's only service besides the volume: a virtual IP that follows the Primary. The production state
+//! machine holds it, and the simulated kernel removes it unless it is renewed. Address probes get no reply, so only
+//! leases prevent two holders.
 //!
-//! Not here: frames and interfaces (`tests/address`).
+//! Frames and interfaces are tested in `tests/address`.
 
 use std::time::Duration;
 
@@ -16,15 +17,15 @@ use super::process::{Input, Process};
 use super::world::{NAMES, World};
 use crate::profile::MILLISECOND;
 
-/// For so long a start is tried again.
+/// How long a failed start is retried.
 const LINGER: Duration = Duration::from_secs(4);
 
-/// An address that was started. Once it has lapsed after that, it is not lent again.
+/// The lease on a virtual IP that was started. Once it expires after the start, it is not renewed.
 pub(crate) struct Loan {
     /// `None` between two attempts.
     holder: Option<Holder>,
     until: Instant,
-    /// The call that starts it, and since when; until that has ended.
+    /// The number and start time of the pending start call.
     start: Option<(i64, Instant)>,
     /// How often the node had joined when the start was requested. As in the manager, a start does not outlive a rejoin.
     joins: Option<u64>,
@@ -116,7 +117,7 @@ impl Process {
         world.send_input(self.host, delay, Input::Event(Event::Ended { number, answer }));
     }
 
-    /// `None` without a majority.
+    /// Returns the time until which the address may be held, or `None` without a majority.
     fn lent_until(&self, world: &World) -> Option<Instant> {
         let heard = match self.freezes(world) {
             true => Some(self.clock),
