@@ -1,6 +1,8 @@
-//! What a sparse device reads as: runs of bytes by their first sector; what no run covers reads as zeroes.
+//! The contents of a sparse device, as runs of bytes keyed by their first sector. Sectors outside any run read as
+//! zeroes.
 //!
-//! Runs share their bytes with whoever wrote them, so a write, a snapshot or a comparison costs by the run.
+//! Runs share their buffers with the writer, so the cost of a write, snapshot or comparison depends on the number of
+//! runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,10 +11,10 @@ use bytes::Bytes;
 
 /// Bytes of a sector.
 pub(crate) const SECTOR: u64 = 512;
-/// Sectors of a block of the bitmap.
+/// The number of sectors that one bitmap bit covers.
 pub(crate) const BLOCK: u64 = 8;
 
-/// So many zeroes within a write are not kept.
+/// The size of the all-zero chunks that a write omits from storage.
 const PART_BYTES: usize = 8 << 10;
 
 /// The contents of one device.
@@ -29,7 +31,7 @@ fn slice(bytes: &Bytes, first: u64, end: u64) -> Bytes {
     bytes.slice((first * SECTOR) as usize..(end * SECTOR) as usize)
 }
 
-/// What zeroes are compared with and cut from.
+/// A shared buffer of zeroes, for comparisons and slices.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 /// Whether every byte is zero.
@@ -40,7 +42,7 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     })
 }
 
-/// The same bytes; those of one buffer are not looked at.
+/// True if both slices are equal. Skips the comparison if they share a buffer.
 fn is_equal(here: &[u8], there: &[u8]) -> bool {
     here.len() == there.len() && (here.as_ptr() == there.as_ptr() || here == there)
 }
@@ -73,7 +75,7 @@ impl Contents {
             return *run = bytes.clone();
         }
         self.carve(start, start + sectors_of(bytes));
-        // What a resync copies is mostly zeroes, which every comparison would read again.
+        // Resync data is mostly zeroes. Omit them, so that comparisons need not read them.
         let mut at = 0;
         while at < bytes.len() {
             let parts = bytes[at..].chunks(PART_BYTES);
@@ -117,12 +119,12 @@ impl Contents {
         result.into()
     }
 
-    /// No run that begins before this reaches the sector.
+    /// Returns the start of the earliest run that can contain `sector`.
     fn first_run(&self, sector: u64) -> u64 {
         self.runs.range(..=sector).next_back().map_or(sector, |(&first, _)| first)
     }
 
-    /// The first of some blocks (a range of them) in which the two read differently and which `counts`.
+    /// Returns the first block in `blocks` that differs between the two devices and for which `counts` is true.
     pub(crate) fn differs(
         &self,
         other: &Self,
@@ -148,7 +150,7 @@ impl Contents {
         }
     }
 
-    /// What `start..end` is if no border of a run divides it.
+    /// Returns the contents of `start..end`, or `Parts` if a run boundary divides the range.
     fn whole(&self, start: u64, end: u64) -> Whole<'_> {
         let Some((&first, bytes)) = self.runs.range(..end).next_back() else { return Whole::Zeroes };
         let run_end = first + sectors_of(bytes);
@@ -195,7 +197,7 @@ enum Whole<'a> {
     Parts,
 }
 
-/// Walks the runs along rising positions.
+/// A cursor over the runs, for reads at increasing positions.
 pub(crate) struct Cursor<'a> {
     runs: std::collections::btree_map::Range<'a, u64, Bytes>,
     current: Option<(&'a u64, &'a Bytes)>,

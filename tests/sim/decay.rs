@@ -1,10 +1,12 @@
-//! Disks that change without a word, and disks that people exchange.
+//! Silent data corruption, and the replacement of disks by operators.
 //!
-//! A block that has rotted, or that a write has missed or hit by mistake, is *spoiled*: nothing is promised of its contents, and all
-//! other laws go on around it. Law V1: in the end a verify marks those of them that differ, and a resync or `repair` makes them equal.
+//! A block that has rotted, or that a misdirected write missed or hit, is *spoiled*: its contents are not checked, but
+//! all other invariants still apply. Invariant V1: at the end, a verify marks the spoiled blocks that differ, and a
+//! resync or `repair` makes them equal.
 //!
-//! A disk is replaced, or restored from an image, only while the other one has everything. Who restores one invalidates it before it
-//! is connected, as `docs/guide/split-brain.md` says: generations cannot tell an image from the disk that it was taken of.
+//! A disk is replaced or restored from an image only while the other disk has all data. The operator invalidates a
+//! restored disk before connecting it, as `docs/guide/split-brain.md` says, because generations cannot distinguish an
+//! image from its original.
 
 use bytes::Bytes;
 use shimai::model::state::{ConnectionState, DiskState, Role};
@@ -20,13 +22,13 @@ use crate::machine::is_dirty;
 use crate::profile::{SECOND, name};
 use crate::world::World;
 
-/// Of one volume; more would leave too little to be judged.
+/// The maximum number of spoiled blocks per volume. More would leave too little to check.
 const SPOILED_MAX: usize = 12;
 
 /// In this many of 1000 visits the operator verifies or repairs a spoiled block.
 const REPAIR_EAGERNESS: u64 = 400;
 
-/// How long an operator waits for one step of a repair.
+/// The timeout for one step of a repair.
 const PATIENCE: u64 = 60 * SECOND;
 
 impl World {
@@ -34,7 +36,7 @@ impl World {
         self.oracle.spoiled[volume].extend(start / BLOCK..end.div_ceil(BLOCK));
     }
 
-    /// One bit of a sector that is in use turns over.
+    /// Flips one bit in a sector that the load uses.
     pub(crate) fn rot(&mut self, node: usize) {
         let volume = self.rng.fault.below(self.volumes() as u64) as usize;
         let sector = (*self.rng.fault.pick(&self.profile.load.hot)).min(self.layouts[volume].usable_sectors - 1);
@@ -49,7 +51,7 @@ impl World {
         self.spoil(volume, (sector, sector + 1));
     }
 
-    /// If one is due, this write of data lands elsewhere, and its own place stays as it is.
+    /// If a misdirected write is due, sends this write to another location and leaves its target unchanged.
     pub(crate) fn misdirect(&mut self, node: usize, volume: usize, operation: &mut DiskOperation) {
         let DiskOperation::Write { offset, payload, .. } = operation else { return };
         let (start, sectors) = (*offset / SECTOR, payload.len() as u64 / SECTOR);
@@ -68,7 +70,8 @@ impl World {
         self.spoil(volume, (wrong, wrong + sectors));
     }
 
-    /// Law V1. The pair is whole, and nothing else happens any more.
+    /// Verifies and repairs the spoiled blocks, and checks V1. Call it after the pair has recovered and faults have
+    /// ended.
     pub(crate) fn repair_decay(&mut self) {
         let spoiled = self.oracle.spoiled.iter().enumerate();
         let spoiled: Vec<(usize, u64)> =
@@ -82,7 +85,7 @@ impl World {
         }
         let Some(primary) = self.primary() else { return };
         if self.facts(1 - primary, 0).is_some_and(|facts| facts.role == Role::Primary) {
-            // Two Primaries that part do not meet again.
+            // Two Primaries that disconnect cannot reconnect.
             self.demote(1 - primary);
             self.wait("the demotion", |world| world.operator.is_answered());
         }
@@ -177,7 +180,7 @@ impl World {
         (0..2).all(is_in_sync) && !self.oracle.copies.iter().flatten().any(|copy| copy.given_up)
     }
 
-    /// The host comes back with new disks, on which somebody has run `create-md`.
+    /// Restarts the host with new disks that have fresh metadata.
     pub(crate) fn replace_disks(&mut self, node: usize) {
         if self.may_lose_a_disk() {
             self.count("disks replaced");
@@ -186,7 +189,7 @@ impl World {
         }
     }
 
-    /// An image of the host is taken; the next time it comes back with that.
+    /// On the first call, takes an image of the host's disks. On the next, restarts the host from that image.
     pub(crate) fn restore_disks(&mut self, node: usize) {
         if self.nodes[node].image.is_none() {
             return self.nodes[node].take_image(&self.profile, &mut self.rng.fault);
@@ -199,7 +202,7 @@ impl World {
         }
     }
 
-    /// `down`, `create-md --force`, `up`: the data stays where it is, and means nothing any more.
+    /// Simulates `down`, `create-md --force` and `up`: the data stays on the disk, but the metadata is new.
     pub(crate) fn create_metadata(&mut self, node: usize) {
         self.count("metadata made anew");
         let mut disks = Node::disks(&self.profile, node, false);
@@ -225,7 +228,8 @@ impl World {
         self.oracle.copies.iter_mut().for_each(|copies| copies[node].abandon());
     }
 
-    /// One step on the way of a restored host to its peer. False once it may be treated like any other.
+    /// Performs one step of invalidating a restored host before it connects. Returns false once it needs no special
+    /// handling.
     pub(crate) fn invalidate_restored(&mut self, node: usize) -> bool {
         if self.operator.restored != Some(node) {
             return false;

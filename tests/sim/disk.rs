@@ -1,13 +1,13 @@
-//! One backing device with a volatile cache, as a pure model; the world decides when operations end and how.
+//! A pure model of one backing device with a volatile cache. The simulator decides when and how operations complete.
 //!
-//! A write that has ended is in the *view* (what reads return) and in the cache; it is *stable* once a flush that began
-//! after its end has ended, or at its end if it had FUA. Power loss keeps, loses or tears (by sectors) everything that is
-//! not stable, each write for itself, in any mixture; what is under way fares the same. A write with preflush that left
-//! any trace proves that its preflush had happened, on the other device of the volume too. A flush that fails, also that of a write,
-//! takes along all that is under way but reads, as the engine has it.
+//! A completed write is in the *view* (what reads return) and in the cache. It is *stable* once a flush that started
+//! after it has completed, or immediately with FUA. A power loss independently keeps, loses or tears (by sectors) each
+//! write that is unstable or in flight. If any part of a write with preflush survives, its preflush has happened, also
+//! on the volume's other device. A failed flush, including that of a write, fails all operations in flight except
+//! reads, as in the engine.
 //!
-//! Invariant: no two operations in flight change the same sector (the machine promises that). A read beside a write sees the
-//! old or the new contents.
+//! Invariant: no two operations in flight change the same sector (the state machine guarantees this). A read concurrent
+//! with a write sees the old or the new contents.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,16 +20,16 @@ use shimai::replica::event::DiskError;
 use crate::contents::{Contents, SECTOR, is_zero};
 use crate::rng::Rng;
 
-/// Unstable writes kept before the cache stores the oldest by itself.
+/// The number of unstable writes after which the cache writes the oldest back by itself.
 const CACHE_WRITES_MAX: usize = 400;
 
-/// A device.
+/// A simulated block device with a volatile write cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) bytes: u64,
-    /// What reads return.
+    /// The contents that reads return.
     pub(crate) view: Contents,
-    /// What a power loss cannot take.
+    /// The contents that survive a power loss.
     pub(crate) stable: Contents,
     /// Sectors that cannot be read until they are written again.
     pub(crate) unreadable: std::collections::BTreeSet<u64>,
@@ -44,11 +44,11 @@ pub(crate) struct Disk {
 /// A write or zeroing, by sectors.
 #[derive(Clone, Debug)]
 struct Change {
-    /// Position among the writes that have ended.
+    /// The write's position in completion order.
     number: u64,
     start: u64,
     sectors: u64,
-    /// `None`: zeroes.
+    /// The data, or `None` for zeroes.
     bytes: Option<Bytes>,
 }
 
@@ -57,36 +57,36 @@ struct InFlight {
     incarnation: u32,
     ticket: Ticket,
     operation: DiskOperation,
-    /// Writes up to this number had ended when the operation began.
+    /// The number of writes that had completed when this operation started.
     ended_before: u64,
     /// The same for the other device of the volume.
     other_ended_before: u64,
     fails: bool,
-    /// It fails for another one's flush.
+    /// True if the operation fails because another operation's flush failed.
     is_taken_along: bool,
-    /// It never gets to write.
+    /// True if the preflush fails, so that no data is written.
     preflush_fails: bool,
     read_early: Option<Bytes>,
 }
 
-/// What the world learns of an operation that ended.
+/// The outcome of a completed operation.
 pub(crate) struct Ended {
     pub(crate) incarnation: u32,
     pub(crate) ticket: Ticket,
     pub(crate) result: Result<Bytes, DiskError>,
-    /// What has changed.
+    /// The sectors that the operation may have changed.
     pub(crate) changed: Option<Span>,
-    /// With that, what had ended on the other device up to this number is stable.
+    /// The other device's writes up to this number are now stable.
     pub(crate) proves: u64,
-    /// What was there before a flush failed, and what it has cost.
+    /// After a failed flush, the previous view and the sectors whose cached writes were lost.
     pub(crate) lost: Option<(Contents, Vec<Span>)>,
 }
 
-/// What a loss of power has done.
+/// The effects of a power loss on one device.
 pub(crate) struct Loss {
-    /// Whose contents may have changed.
+    /// The sectors whose contents may have changed.
     pub(crate) spans: Vec<Span>,
-    /// What had ended on the other device up to this number was stable before.
+    /// The other device's writes up to this number were stable before the power loss.
     pub(crate) proves: u64,
 }
 
@@ -114,7 +114,7 @@ impl Change {
         }
     }
 
-    /// What is left of it outside `from..to`.
+    /// Returns the parts of this change that lie outside `from..to`.
     fn without(self, from: u64, to: u64) -> impl Iterator<Item = Self> {
         let end = self.start + self.sectors;
         let parts = [(self.start, end.min(from)), (self.start.max(to), end)];
@@ -167,26 +167,27 @@ impl Disk {
         Self { bytes, ..Self::default() }
     }
 
-    /// Puts bytes there as if they had always been there.
+    /// Sets stable contents directly, without an I/O operation.
     pub(crate) fn prepare(&mut self, offset: u64, bytes: &Bytes) {
         self.view.write(offset / SECTOR, bytes);
         self.stable.write(offset / SECTOR, bytes);
     }
 
-    /// As if nothing had ever been written there.
+    /// Zeroes a range in the view and the stable contents, and drops its cached writes.
     pub(crate) fn blank(&mut self, (start, end): Span) {
         self.cache = std::mem::take(&mut self.cache).into_iter().flat_map(|old| old.without(start, end)).collect();
         self.view.zero(start, end - start);
         self.stable.zero(start, end - start);
     }
 
-    /// It takes another one's place, whose operations may still be heard of; it is in good order.
+    /// Prepares this disk to replace `old`: continues its operation numbers, because its completions may still arrive,
+    /// and clears all faults.
     pub(crate) fn follow(&mut self, old: &Self) {
         (self.begun, self.dead) = (old.begun, false);
         self.unreadable.clear();
     }
 
-    /// How many writes have ended.
+    /// Returns the number of completed writes.
     pub(crate) fn ended(&self) -> u64 {
         self.ended
     }
@@ -200,14 +201,14 @@ impl Disk {
         self.in_flight.is_empty()
     }
 
-    /// An operation of this process is under way that changes data in `start..end`.
+    /// True if an operation in flight changes data in `start..end`.
     pub(crate) fn is_changing(&self, (start, end): Span) -> bool {
         self.in_flight.values().any(|flight| {
             span_of(&flight.operation).is_some_and(|((from, to), changes)| changes && from < end && start < to)
         })
     }
 
-    /// Begins an operation; the number names it until its end. `Err` says which law of the interface it breaks.
+    /// Starts an operation and returns its number. The error describes how the operation violates the disk interface.
     pub(crate) fn begin(
         &mut self,
         incarnation: u32,
@@ -253,7 +254,7 @@ impl Disk {
         Ok(self.begun)
     }
 
-    /// The operation ends now. `None` if power loss ended it before.
+    /// Completes an operation. Returns `None` if a power loss has already ended it.
     pub(crate) fn end(&mut self, number: u64, rng: &mut Rng) -> Option<Ended> {
         let mut flight = self.in_flight.remove(&number)?;
         let lost = self.lose_unflushed(&mut flight, rng);
@@ -289,7 +290,7 @@ impl Disk {
         }
     }
 
-    /// A kernel says once that it could not store what it had taken, and forgets any part of it.
+    /// Models a failed flush: the kernel reports the error once, and drops a random subset of the cached writes.
     fn lose_unflushed(&mut self, flight: &mut InFlight, rng: &mut Rng) -> Option<(Contents, Vec<Span>)> {
         if !flight.fails || self.dead || flight.is_taken_along {
             return None;
@@ -310,7 +311,7 @@ impl Disk {
         Some((before, lost.into_iter().map(|change| (change.start, change.start + change.sectors)).collect()))
     }
 
-    /// A flush of the volume has failed.
+    /// Fails all operations in flight except reads, after a flush of the volume has failed.
     pub(crate) fn take_along(&mut self) {
         for flight in self.in_flight.values_mut().filter(|it| !matches!(it.operation, DiskOperation::Read { .. })) {
             (flight.fails, flight.is_taken_along) = (true, true);
@@ -324,7 +325,7 @@ impl Disk {
             && !self.dead
         {
             if matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
-                // It is not begun unless that has worked.
+                // The write starts only after its preflush has succeeded.
                 self.stabilise(flight.ended_before);
             }
             let mut after = self.view.clone();
@@ -371,7 +372,7 @@ impl Disk {
         }
     }
 
-    /// What had ended up to that number is stable.
+    /// Makes the cached writes up to number `up_to` stable.
     pub(crate) fn stabilise(&mut self, up_to: u64) {
         while self.cache.front().is_some_and(|change| change.number <= up_to) {
             if let Some(change) = self.cache.pop_front() {
@@ -380,14 +381,15 @@ impl Disk {
         }
     }
 
-    /// The power is gone.
+    /// Simulates a power loss.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng) -> Loss {
         let loss = self.lose_cache(rng);
         self.view = self.stable.clone();
         loss
     }
 
-    /// What would be left if the power went now, given that writes up to `proven` are stable; and what that proves of the other device.
+    /// Returns the contents that a power loss now could leave, given that writes up to `proven` are stable. Also
+    /// returns the number of the other device's writes that this proves stable.
     pub(crate) fn fork(&self, proven: u64, rng: &mut Rng) -> (Cow<'_, Contents>, u64) {
         if self.cache.is_empty() && self.is_idle() {
             return (Cow::Borrowed(&self.stable), 0);

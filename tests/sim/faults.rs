@@ -1,7 +1,8 @@
-//! What breaks: each class by its own clock, as the profile says, and in ambush.
+//! Fault injection. Each kind of fault occurs at the profile's interval, and also as an *ambush*: just after a state
+//! change.
 //!
-//! A request or a handshake takes milliseconds, and a fault that comes at any time seldom meets one. So applications ask for something just
-//! before each fault, and in half of the worlds faults wait for changes of state.
+//! Requests and handshakes take milliseconds, so a randomly timed fault seldom hits one. Applications therefore send
+//! requests just before each fault, and half of the runs use ambushes.
 
 use shimai::model::state::Role;
 use shimai::replica::event::Command;
@@ -22,7 +23,7 @@ impl World {
         }
     }
 
-    /// A fault after so long, and requests that are under way then.
+    /// Schedules a fault after `delay`, and a burst of requests that will be in flight then.
     fn announce(&mut self, delay: u64, fault: Happening) {
         let lead = self.rng.fault.spread(20 * MICROSECOND, 10 * MILLISECOND);
         let volume = self.rng.fault.below(self.volumes() as u64) as usize;
@@ -30,7 +31,7 @@ impl World {
         self.after(delay, fault);
     }
 
-    /// A node's state has changed.
+    /// May schedule a fault shortly after a node's state has changed.
     pub(crate) fn lie_in_wait(&mut self) {
         let kinds = self.profile.faults.len() as u64;
         let is_over = self.healing || self.ambushes == self.profile.ambushes_max;
@@ -121,12 +122,13 @@ impl World {
         }
     }
 
-    /// The host loses power. It comes back after `down`, or a random while.
+    /// Cuts a host's power. It restarts after `down`, or after a random delay.
     pub(crate) fn lose_power(&mut self, node: usize, down: Option<u64>) {
         let was_up = self.is_up(node);
         self.note(|| format!("{}: loses power", name(node)));
         self.watch.losses += 1;
-        // A Primary goes on with what its peer has lost; one that comes back itself may have lost what its peer has.
+        // A surviving Primary keeps the writes that its peer lost. A Primary that restarts may have lost writes that
+        // its peer has.
         let serves = |world: &Self, on| world.facts(on, 0).is_some_and(|facts| facts.role == Role::Primary);
         let other_goes_on = serves(self, 1 - node) && !serves(self, node);
         self.end_process(node, true);
@@ -141,7 +143,7 @@ impl World {
         }
     }
 
-    /// A disk has lost some of what it had not made stable.
+    /// Updates the oracle after a disk has lost unstable writes in `spans`.
     pub(crate) fn note_lost(
         &mut self,
         node: usize,
@@ -162,7 +164,7 @@ impl World {
         }
     }
 
-    /// The process dies; what it gave to the kernel goes on.
+    /// Kills a node's process. I/O already submitted to the kernel continues.
     pub(crate) fn kill(&mut self, node: usize, down: Option<u64>) {
         if self.is_up(node) {
             self.note(|| format!("{}: is killed", name(node)));
@@ -239,7 +241,7 @@ impl World {
         self.command(node, Command::Disconnect { force });
     }
 
-    /// No more faults: everything is repaired and runs.
+    /// Stops injecting faults, repairs everything and starts both nodes.
     pub(crate) fn heal(&mut self) {
         self.note(|| "HEALING".into());
         (self.healing, self.client.paused) = (true, false);

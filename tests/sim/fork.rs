@@ -1,5 +1,6 @@
-//! What a disk would say if its host lost power now: metadata decoded, activity log applied, and the verdict that two such
-//! disks would come to. The ladder of rules is written a second time here, on purpose: it judges the machine's.
+//! Computes the state that a disk would have after a power loss now (metadata decoded, activity log applied), and the
+//! resync decision for two such disks. The generation rules are deliberately implemented a second time here, to check
+//! the production code.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,13 +19,13 @@ use crate::contents::{Contents, SECTOR};
 /// A disk as the next attach will find it.
 pub(crate) struct Forked {
     pub(crate) superblock: Superblock,
-    /// Dirty blocks, as words of the peer's slot.
+    /// The peer's bitmap, as words.
     words: Vec<u64>,
     all: bool,
     tuple: Tuple,
 }
 
-/// What a side says of its data.
+/// One node's generation identifiers and crashed-Primary flag.
 #[derive(Clone, Copy, Debug)]
 struct Tuple {
     current: u64,
@@ -33,19 +34,19 @@ struct Tuple {
     crashed: bool,
 }
 
-/// What two disks mean for each other.
+/// The result of comparing the generations of two disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     NoSync,
-    /// Node 0 is the source; or node 1 is.
+    /// A bitmap resync, with the index of the source node.
     Bitmap(usize),
     Full(usize),
     SplitBrain,
     Unrelated,
 }
 
-/// Where a disk's metadata is, as an attach finds it: a device that has grown may have it where its end was. The size of the
-/// device that it belongs to, too.
+/// Finds a disk's metadata as an attach would: on a device that has grown, it may be at the former end. Returns the
+/// layout and the device size that it belongs to.
 pub(crate) fn placed(
     contents: &Contents,
     layout: &Layout,
@@ -66,10 +67,10 @@ pub(crate) fn placed(
     found.unwrap_or((at(bytes).unwrap_or(*layout), bytes))
 }
 
-/// Two nodes with two volumes each.
+/// The size of the superblock cache: two nodes with two volumes each.
 const DECODED_MAX: usize = 4;
 
-/// A superblock, and what it was decoded from. The block is kept, so that no other one comes to have its address.
+/// A cached superblock and its source block. The block is kept so that no other buffer can reuse its address.
 struct Decoded {
     block: Bytes,
     device: (Placement, u64),
@@ -77,11 +78,11 @@ struct Decoded {
 }
 
 thread_local! {
-    /// Laws ask for the same few superblocks after every event.
+    /// A cache, because the invariants read the same few superblocks after every event.
     static DECODED: RefCell<VecDeque<Decoded>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// The superblock as it is there.
+/// Decodes the superblock in `contents`.
 pub(crate) fn superblock(contents: &Contents, layout: &Layout, bytes: u64) -> Result<Rc<Superblock>, String> {
     let (block, device) = (contents.read(layout.superblock / SECTOR, 8), (layout.placement, bytes));
     DECODED.with_borrow_mut(|decoded| {
@@ -96,7 +97,7 @@ pub(crate) fn superblock(contents: &Contents, layout: &Layout, bytes: u64) -> Re
     })
 }
 
-/// Decodes what is there, as an attach of `node` would.
+/// Decodes the metadata in `contents`, as an attach on `node` would.
 pub(crate) fn decode(contents: &Contents, layout: &Layout, bytes: u64, node: usize) -> Result<Forked, String> {
     let mut superblock = Rc::unwrap_or_clone(superblock(contents, layout, bytes)?);
     let peer_index = match layout.format {
@@ -110,7 +111,7 @@ pub(crate) fn decode(contents: &Contents, layout: &Layout, bytes: u64, node: usi
         bitmap_page::decode_page(page, &bytes, &mut words);
     }
     let flags = superblock.flags;
-    // Without that flag the log is not believed, whatever it holds.
+    // Without this flag the activity log is ignored, whatever it holds.
     if flags.contains(DeviceFlags::PRIMARY_IND) {
         let ring: Vec<_> = (0..layout.striping.ring_blocks())
             .map(|number| contents.read(layout.activity_log_block_offset(number) / SECTOR, 8))
@@ -149,7 +150,7 @@ impl Forked {
         self.superblock.generations.current.is_just_created() || self.superblock.generations.current.is_none()
     }
 
-    /// As it would be after a promotion without the peer.
+    /// Returns the generations that this disk would have after a promotion without the peer.
     pub(crate) fn promoted(&self) -> Promoted {
         let mut tuple = self.tuple;
         if tuple.bitmap == 0 {
@@ -176,7 +177,7 @@ impl Forked {
 #[derive(Clone, Copy)]
 pub(crate) struct Promoted(Tuple);
 
-/// What the two disks mean for each other, nobody being Primary.
+/// Returns the resync decision for two disks, with neither node Primary.
 pub(crate) fn verdict(forks: [&Forked; 2]) -> Verdict {
     let ladder = climb(forks[0].tuple, forks[1].tuple);
     let inconsistent = forks.map(|fork| !fork.is_consistent());
@@ -187,7 +188,7 @@ pub(crate) fn verdict(forks: [&Forked; 2]) -> Verdict {
     }
 }
 
-/// What they would mean if `promoted` (node `who` of the pair) had been promoted alone.
+/// Returns the resync decision if node `who` had been promoted without its peer.
 pub(crate) fn verdict_if_promoted(forks: [&Forked; 2], who: usize) -> Verdict {
     let mut tuples = forks.map(|fork| fork.tuple);
     tuples[who] = forks[who].promoted().0;
@@ -202,7 +203,7 @@ fn override_direction(ladder: Verdict, source: usize) -> Verdict {
     }
 }
 
-/// The rules of DRBD 8.4 in their order, for protocol versions from 96 on, with what we add to them.
+/// Applies DRBD 8.4's generation rules in order, for protocol 96 and later, with shimai's additions.
 fn climb(a: Tuple, b: Tuple) -> Verdict {
     let fresh = |tuple: Tuple| tuple.current == 4 || tuple.current == 0;
     match (fresh(a), fresh(b)) {
@@ -218,12 +219,13 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
             (_, _, false, false) => Verdict::NoSync,
             (_, _, true, false) => Verdict::Bitmap(0),
             (_, _, false, true) => Verdict::Bitmap(1),
-            // Whichever; both crashed as Primary.
+            // Both crashed as Primary, so either direction works.
             (_, _, true, true) => Verdict::Bitmap(0),
         };
     }
     let known = |old: u64| old != 0 && old != 4;
-    // Ours asks less than DRBD's: the source may have gone on alone since, and its history have lost the parent.
+    // shimai's rule is weaker than DRBD's: the source may have continued alone since, and its history may have lost the
+    // parent.
     let named_from = |parent: u64, new: Tuple| {
         (1..=256).any(|tries| parent.wrapping_add(tries * GenerationId::SYNC_OFFSET) == new.bitmap)
     };
@@ -240,7 +242,7 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
     if a.history.contains(&b.current) {
         return Verdict::Full(0);
     }
-    // Not DRBD's: one has stayed where a resync left it, whose end the other never heard of.
+    // shimai only: one node is unchanged since the end of a resync, and the other never learned that it ended.
     let stayed = |old: Tuple, new: Tuple| {
         let resync = old.history[0];
         let shows = |id: &u64| shimai::generation::was_begun_during(GenerationId(*id), GenerationId(resync));
@@ -251,7 +253,7 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
     if stayed(a, b) || stayed(b, a) {
         return Verdict::Bitmap(usize::from(stayed(a, b)));
     }
-    // Not DRBD's either: the history was torn off a source that went on during a resync between equal generations.
+    // shimai only: a source that continued alone during a resync between equal generations has lost its history.
     let went_on = |old: Tuple, new: Tuple| {
         let shows = shimai::generation::was_begun_during(GenerationId(new.current), GenerationId(new.bitmap));
         old.bitmap == 0 && new.bitmap == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14) && shows
@@ -259,7 +261,7 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
     if went_on(a, b) || went_on(b, a) {
         return Verdict::Full(usize::from(went_on(a, b)));
     }
-    // The last is not DRBD's: what both know may be what resyncs were named after.
+    // The last condition is shimai's: the common generation may survive only in the resync IDs derived from it.
     let ids = |it: Tuple| [it.current, it.bitmap, it.history[0], it.history[1]].into_iter().filter(|&id| known(id));
     let are_kin = ids(a).any(|one| ids(b).any(|other| (one ^ other) << 16 == 0));
     let both = a.bitmap == b.bitmap && a.bitmap != 0 || a.history.iter().any(|old| b.history.contains(old));

@@ -1,11 +1,12 @@
-//! What applications have read: each sector is a linearizable register. Nothing is asked here about which copy holds what.
+//! Checks that each sector behaves as a linearizable register for the applications' reads, regardless of which copy
+//! holds what.
 //!
-//! D3 lets a read return any write that is under way. This law adds that nobody finds the old value once somebody has seen the new one, and
-//! that writes at the same time end in one order for all readers, on either node.
+//! D3 lets a read return any write in flight. This invariant adds that no read returns the old value once another has
+//! returned the new one, and that concurrent writes take effect in the same order for all readers on both nodes.
 //!
-//! Two things bring an old value back legally, and reads of such a value are left to D3: a cache that is lost, and a *lapse*, when a copy
-//! that is behind may come to serve (a split brain; protocols A and B). With two Primaries, neither of which knows what the other is about
-//! to send, so is a read during a write of the same sector.
+//! An old value can legally return in two cases, which only D3 checks: a lost cache, and a *lapse*, when a copy that is
+//! behind may start to serve (a split brain, or protocols A and B). With two Primaries, neither knows what the other is
+//! about to send, so a read during a write of the same sector is also left to D3.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +18,11 @@ use crate::zones::{Zone, contradiction};
 #[derive(Clone, Copy, Debug)]
 struct Sight {
     sector: u64,
-    /// `None`: zeroes, which bear no name.
+    /// The ID of the write that was read, or `None` for zeroes, which carry no ID.
     write: Option<u64>,
     began: u64,
     ended: u64,
-    /// The last lapse before its end.
+    /// The time of the last lapse before the read completed.
     lapse: Option<u64>,
 }
 
@@ -29,7 +30,7 @@ struct Sight {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     sights: Vec<Sight>,
-    /// Sectors, and what a lost cache has left there.
+    /// The sectors and old values that a lost cache has brought back.
     revived: BTreeSet<(u64, Option<u64>)>,
     lapse: Option<u64>,
 }
@@ -50,7 +51,7 @@ impl History {
         self.revived.insert((sector, write_of(seen)));
     }
 
-    /// How many sights it has judged, or what contradicts what.
+    /// Checks all reads. Returns the number of sector reads checked, or a description of the contradiction.
     fn judge(&mut self, oracle: &Oracle, volume: usize) -> Result<u64, String> {
         self.sights.sort_unstable_by_key(|sight| sight.sector);
         let mut judged = 0;
@@ -80,7 +81,7 @@ impl History {
 }
 
 impl World {
-    /// Any value that was written so far may come back.
+    /// Records a lapse: any value written so far may legally reappear.
     pub(crate) fn lapse(&mut self, volume: usize) {
         self.histories[volume].lapse = Some(self.oracle.order);
     }

@@ -1,4 +1,4 @@
-//! A host: its process, its disks, its clock; and the engine's part of the disks.
+//! A simulated host with its process, disks and clock, and the simulation of the engine's disk I/O.
 
 use std::collections::BTreeMap;
 
@@ -25,20 +25,20 @@ use crate::world::{Happening, Place, World};
 /// A running process.
 pub(crate) struct Process {
     pub(crate) resource: Resource,
-    /// By volume, as the last event has left them.
+    /// The state of each volume after the last event.
     pub(crate) facts: Vec<Facts>,
     pub(crate) timer: Option<Place>,
     /// Volumes whose device the engine holds open.
     pub(crate) holds: Vec<bool>,
-    /// A connection has been asked for and has begun.
+    /// True once a requested connection attempt has started.
     pub(crate) connecting: bool,
-    /// The machine has given up connecting by itself.
+    /// True if the state machine stopped connecting by itself.
     pub(crate) refused: bool,
-    /// What it will still hear of sockets that it has closed.
+    /// Data that will still be delivered for sockets that the process has closed.
     pub(crate) late: Vec<(SocketId, Bytes)>,
-    /// It stands still: since when on its clock, and what has happened meanwhile.
+    /// While the process is paused, its clock reading at the pause and the events queued since.
     pub(crate) paused: Option<(Instant, Vec<Event>)>,
-    /// Of applications that speak NBD, by volume.
+    /// The applications' NBD connections, by volume.
     pub(crate) connections: BTreeMap<usize, Connection>,
 }
 
@@ -49,16 +49,16 @@ pub(crate) struct Node {
     /// One for the data of each volume; then one for the metadata of each, if that is external.
     pub(crate) disks: Vec<Disk>,
     pub(crate) stores: Stores,
-    /// What is kept, outside the disks, of where each volume's metadata is.
+    /// The device sizes recorded outside the disks, which locate each volume's metadata.
     pub(crate) remembered: Vec<Option<RememberedSizes>>,
     pub(crate) stalled_until: u64,
-    /// Failing operations that are still to come, in this many of 1000 cases.
+    /// The number of I/O errors still to inject. Each operation fails with a 30% chance until none are left.
     pub(crate) errors_left: u32,
-    /// Until when data cannot be written, and whether that goes for metadata, too.
+    /// The time until which data writes fail as on a full disk, and whether metadata writes fail too.
     pub(crate) full: (u64, bool),
-    /// The next small write of data lands elsewhere.
+    /// True if the next small data write will be misdirected.
     pub(crate) strays: bool,
-    /// Its disks as they once were.
+    /// An earlier image of the host's disks, for the restore fault.
     pub(crate) image: Option<Vec<Disk>>,
     pub(crate) clock: Clock,
 }
@@ -98,7 +98,7 @@ impl World {
             return;
         }
         let life = self.nodes[node].life;
-        // What metadata on a device of its own says of the data is flushed before.
+        // A preflush on an external metadata device also flushes the data device.
         let others = if device == volume { 0 } else { self.nodes[node].disks[volume].ended() };
         match self.nodes[node].disks[device].begin(life, ticket, operation, fails, others, &mut self.rng.disk) {
             Ok(number) => {
@@ -122,7 +122,7 @@ impl World {
         }
         if let Some((before, spans)) = ended.lost.filter(|_| device < self.volumes()) {
             self.watch.losses += 1;
-            // Under the manager it may be sent again.
+            // Under the cluster manager, the lost write may be retransmitted.
             self.note_lost(node, device, &before, spans, self.profile.is_managed && self.is_up(1 - node));
         }
         let may_arrive = self.profile.is_asynchronous() && device < self.volumes();
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// Sectors that a node's disk has for the data of a volume.
+    /// Returns the number of sectors that a node's disk has for a volume's data.
     pub(crate) fn room(&self, node: usize, volume: usize) -> u64 {
         let layout = &self.layouts[volume];
         let bytes = self.nodes[node].disks[volume].bytes;
@@ -151,16 +151,16 @@ impl World {
         }
     }
 
-    /// Somebody extends the device below.
+    /// Grows a backing device, as an operator would.
     pub(crate) fn grow_disk(&mut self, node: usize, volume: usize, bytes: u64) {
         self.note(|| format!("{}: disk {volume} grows to {bytes} bytes", name(node)));
         self.nodes[node].disks[volume].bytes = bytes;
         self.watch.grows[volume] = true;
-        // What is added is resynced, whatever was written.
+        // The added space is resynced, whether or not it was written.
         self.watch.full_sync_was_due[volume] = true;
     }
 
-    /// The machine learns how large its devices are.
+    /// Reports the device sizes to the state machine.
     pub(crate) fn on_measure(&mut self, node: usize, life: u32, volume: usize) {
         let host = &self.nodes[node];
         let is_held = host.process.as_ref().is_some_and(|process| process.holds[volume]);
@@ -170,7 +170,7 @@ impl World {
         }
     }
 
-    /// It is kept, if the process has lived so long.
+    /// Completes the recording of device sizes, if the same process is still running.
     pub(crate) fn on_remembered(
         &mut self,
         node: usize,
@@ -214,7 +214,7 @@ impl Node {
         }
     }
 
-    /// Disks without data.
+    /// Creates a node's disks, with metadata but no data.
     pub(crate) fn disks(profile: &Profile, node: usize, is_in_sync: bool) -> Vec<Disk> {
         let volumes = 0..profile.device_bytes.len();
         let mut disks: Vec<Disk> = volumes.clone().map(|volume| Disk::new(profile.data_bytes(node, volume))).collect();
@@ -228,7 +228,7 @@ impl Node {
         disks
     }
 
-    /// An image of running disks has what a loss of power would leave.
+    /// Takes an image of the running disks. It holds what a power loss would leave.
     pub(crate) fn take_image(&mut self, profile: &Profile, rng: &mut Rng) {
         let running = self.disks.clone();
         (0..profile.device_bytes.len()).for_each(|volume| _ = self.lose_power(profile, volume, rng));
@@ -240,7 +240,7 @@ impl Node {
         &self.disks[profile.metadata_device(volume)]
     }
 
-    /// A volume's devices lose power. Returns what may have changed of the data.
+    /// Cuts the power of a volume's devices. Returns the data sectors that may have changed.
     pub(crate) fn lose_power(&mut self, profile: &Profile, volume: usize, rng: &mut Rng) -> Vec<Span> {
         let metadata = profile.metadata_device(volume);
         if metadata != volume {
@@ -250,7 +250,7 @@ impl Node {
         self.disks[volume].lose_power(rng).spans
     }
 
-    /// Nothing is under way on a volume's devices.
+    /// True if a volume's devices have no I/O in flight.
     pub(crate) fn is_idle(&self, profile: &Profile, volume: usize) -> bool {
         self.disks[volume].is_idle() && self.metadata(profile, volume).is_idle()
     }

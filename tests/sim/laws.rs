@@ -1,11 +1,20 @@
-//! What must hold when a machine answers or has handled an event. Each failure names its law.
+//! The invariants that are checked when a state machine replies or has handled an event. Each failure names its
+//! invariant.
 //!
-//! D1 acknowledged means on every good connected copy · D2 flushed means stable there · D3 reads return what is legal ·
-//! D6 a bit is cleared only where the copies agree · D8 no foreign block before Inconsistent is stable, no bad disk serves ·
-//! D9 a good copy hides a bad disk · G6 no resync of more than was written · G1 new generation before lonely writes · G2 split brain told if and only if there is one ·
-//! G4 nothing acknowledged is dropped unasked · C1 never two Primaries connected, unless both may be · R1, R2 the machine's manners.
+//! - D1: an acknowledged write is on every connected UpToDate copy.
+//! - D2: a flushed write is stable on those copies.
+//! - D3: reads return legal values.
+//! - D6: a bit is cleared only where the copies agree.
+//! - D8: no resync data before Inconsistent is stable, and no serving from a bad disk.
+//! - D9: an UpToDate copy hides the errors of a bad disk.
+//! - G1: a new generation precedes writes that the peer lacks.
+//! - G2: a split brain is reported if and only if there is one.
+//! - G4: no acknowledged write is discarded without a request.
+//! - G6: a resync covers no more than was written.
+//! - C1: two Primaries are never connected, unless that is allowed.
+//! - R1, R2: the state machine uses its interfaces correctly.
 //!
-//! Not here: laws about the whole state of two disks (`states`) or a stale copy (`stale`), and what they all waive (`excuses`).
+//! `states` checks the whole state of two disks, `stale` checks stale copies, and `excuses` lists all exemptions.
 
 mod excuses;
 pub(crate) mod stale;
@@ -30,45 +39,46 @@ use crate::oracle::{Seen, look};
 use crate::profile::name;
 use crate::world::World;
 
-/// What the checkers remember from event to event.
+/// The state that the invariant checks keep between events.
 pub(crate) struct Watch {
-    /// Times that power, or a flush that failed, took what was not stable.
+    /// The number of times that a power loss or a failed flush dropped unstable writes.
     pub(crate) losses: u64,
     /// Grows whenever a connection is lost or made.
     pub(crate) sessions: u64,
     last: Vec<[Option<Facts>; 2]>,
     bitmaps: Vec<[Vec<u64>; 2]>,
-    /// Kept for its memory only.
+    /// A scratch buffer, kept to reuse its allocation.
     cleared: Vec<Range<u64>>,
-    /// The node that takes data, once seen.
+    /// By volume, the resync target, once one has been observed.
     pub(crate) target: Vec<Option<usize>>,
     in_sync: Vec<bool>,
     /// The volume came in sync by a resync, not by a handshake that found nothing to do.
     pub(crate) resynced: Vec<bool>,
-    /// Sector → id acknowledged and not covered by a flush yet, by volume and by the node that acknowledged it.
+    /// The acknowledged but unflushed write ID of each sector, by volume and acknowledging node.
     unflushed: Vec<[BTreeMap<u64, u64>; 2]>,
-    /// `Primary --force` has been asked for and not been answered.
+    /// True while a `primary --force` is pending.
     pub(crate) forced: bool,
-    /// Processes that died, and disks that failed under them, so far.
+    /// The number of process deaths and disk failures so far.
     pub(crate) crashes: u64,
-    /// By volume: a whole copy was given up, nobody had counted, or they never were the same. Bits that such a sync has cleared may
-    /// come back with a crash, since they reach the disk some time after it.
+    /// By volume: a full resync was legitimate, because a copy was discarded, changes were not tracked, or the copies
+    /// never matched. Bits that it cleared may return after a crash, because they reach the disk later.
     pub(crate) full_sync_was_due: Vec<bool>,
     /// By volume and node: the node is the target of a resync of only the space that a resize has added.
     pub(crate) receives_added_space: Vec<[bool; 2]>,
-    /// By node: how often a disk has come there.
+    /// The number of disk attaches, by node.
     pub(crate) attaches: [u64; 2],
-    /// By node: its process has logged that an answered write may be lost.
+    /// By node: its process has logged that an acknowledged write may be lost.
     pub(crate) has_warned: [bool; 2],
-    /// A resize has been asked for.
+    /// By volume: a resize has been requested.
     pub(crate) grows: Vec<bool>,
-    /// By volume and node: it was in sync when it was invalidated, and its resync has not begun.
+    /// By volume and node: the copy was in sync when it was invalidated, and the resync has not finished.
     is_invalidated_whole: Vec<[bool; 2]>,
     /// The oracle's order at the moment when the node last stopped being in sync.
     in_sync_until: Vec<[u64; 2]>,
-    /// Disks have failed or gone since both copies were last good: a refusal may have other reasons than a split brain.
+    /// True if a disk has failed or detached since both copies were last in sync. A refused connection may then have
+    /// other causes than a split brain.
     pub(crate) disturbed: bool,
-    /// Double faults have left no good copy: what applications read is nobody's promise any more.
+    /// True once double faults have left no good copy, so that reads are no longer checked.
     pub(crate) void: bool,
 }
 
@@ -98,7 +108,7 @@ impl Watch {
         }
     }
 
-    /// The node's process is new.
+    /// Resets the state for a node whose process has been replaced.
     pub(crate) fn forget(&mut self, node: usize) {
         self.has_warned[node] = false;
         self.sessions += 1;
@@ -107,12 +117,12 @@ impl Watch {
         self.in_sync.iter_mut().for_each(|in_sync| *in_sync = false);
     }
 
-    /// Another Primary does not owe them, nor another disk.
+    /// Forgets all unflushed writes, because a new Primary or a new disk need not flush them.
     pub(crate) fn forget_unflushed(&mut self) {
         self.unflushed.iter_mut().flatten().for_each(BTreeMap::clear);
     }
 
-    /// Whoever has lost power owes nobody what it had answered and not flushed.
+    /// Forgets the unflushed writes of a node that lost power, because they were never guaranteed.
     pub(crate) fn forget_unflushed_of(&mut self, node: usize) {
         self.unflushed.iter_mut().for_each(|nodes| nodes[node].clear());
     }
@@ -125,7 +135,7 @@ fn add_blocks(ranges: &mut Vec<Range<u64>>, first: u64, count: u64) {
     }
 }
 
-/// Brings a copy of a bitmap up to date and tells which bits are clear since.
+/// Updates the copy `known` of a bitmap to `new`, and appends the newly cleared blocks to `cleared`.
 fn update_words(known: &mut Vec<u64>, new: &[u64], cleared: &mut Vec<Range<u64>>) {
     const STRIDE: usize = 32;
     known.resize(new.len(), 0);
@@ -159,24 +169,26 @@ impl World {
 
     fn check_write(&mut self, outstanding: &Outstanding, facts: Facts, id: u64, fua: bool) {
         let (node, volume) = (outstanding.node, outstanding.volume);
-        // What a Primary on the other side of a split brain has there is no sign of this write.
+        // In a split brain, data on the other Primary is no evidence of this write.
         let is_split = self.profile.promotes_both
             && self.watch.last[volume][node].is_some_and(|last| !last.is_connected())
             && self.facts(1 - node, volume).is_some_and(|other| other.role == Role::Primary);
         let views = [0, 1].map(|on| (on == node || !is_split).then_some(&self.nodes[on].disks[volume].view));
-        // This reply may have let the next write begin, and that one the node go Ahead.
+        // This reply may have released the next write, which then made the node go Ahead.
         let went_ahead = facts.is_ahead() && self.watch.last[volume][node].is_some_and(|last| !last.is_lonely());
-        // It may also have been sent to a disk that has gone since: the refusal is still to come.
-        // One that was sent before its node went Ahead is on its way; one that was not is marked.
+        // The write may also have been sent to a disk that has since gone, with the refusal still in transit. A write
+        // sent before the node went Ahead is in transit; one that was not sent is marked.
         let is_kept = facts.is_ahead()
             && !went_ahead
             && self.oracle.record(id).is_some_and(|record| self.is_marked(node, volume, record.span));
         let sender = (self.profile.is_asynchronous() && facts.is_connected() && !is_kept).then_some(node);
-        // The other one said that it has the write, and lost power while we were reading that: as it would have unflushed.
+        // The peer may have acknowledged the write and lost power while its ack was in transit, which is like losing an
+        // unflushed write.
         let lapsed = !facts.is_lonely() && self.excuse_lost_cache(outstanding);
         let everywhere = match self.oracle.acknowledge(id, views, sender, lapsed) {
             Ok(everywhere) => everywhere,
-            // Power loss of the only copy between its completion and the answer cannot be told from a lie.
+            // If the only copy loses power between the completion and the reply, that looks like a false
+            // acknowledgement.
             Err(_) if self.excuse_lost_cache(outstanding) || self.excuse_forced_inconsistent() => return,
             Err(sector) => return self.fail("D1", format!("w{id} is acknowledged and sector {sector} is on no disk")),
         };
@@ -192,7 +204,7 @@ impl World {
                 self.fail("D1", format!("w{id} is acknowledged, connected to a good peer that does not hold it"));
             }
         }
-        // A disk that failed the write and is kept has it marked; the other copy answers for it.
+        // If a disk failed the write and stays attached, the write is marked and only the other copy is checked.
         let counts = facts.disk >= DiskState::Inconsistent && !self.is_marked(node, volume, span);
         if fua && !self.excuse_no_flushes() && counts && everywhere[node] {
             self.check_stable(node, volume, id, "FUA");
@@ -220,7 +232,7 @@ impl World {
         (span.0 / 8..span.1.div_ceil(8)).all(|block| crate::machine::is_dirty(&process.resource, volume, block))
     }
 
-    /// The write, or one that came after it, is stable on that disk.
+    /// D2: checks that write `id`, or a later one, is stable on the node's disk.
     fn check_stable(&mut self, node: usize, volume: usize, id: u64, why: &str) {
         let Some(span) = self.oracle.record(id).map(|record| record.span) else { return };
         let stable = &self.nodes[node].disks[volume].stable;
@@ -231,7 +243,7 @@ impl World {
         }
     }
 
-    /// Alone: the generation that the other side knows must not be ours any more, durably.
+    /// G1: checks that a node that writes alone has durably left the generation that its peer has.
     fn check_new_generation(&mut self, node: usize, volume: usize, id: u64) {
         let mut ids = [0; 2];
         for (side, current) in ids.iter_mut().enumerate() {
@@ -263,8 +275,8 @@ impl World {
             .map(|(&sector, &id)| (sector, id))
             .collect();
         let peer_is_good = facts.is_connected() && facts.peer_disk == DiskState::UpToDate;
-        // With its last reply a node may step down and let disk and peer go.
-        // So does one whose disk fails with another Primary's writes on it.
+        // A node may demote and release its disk and peer in the same event as its last reply. So may a node whose disk
+        // fails while it holds another Primary's writes.
         let has_let_go = |last: &Facts| {
             facts.role != Role::Primary
                 || (last.peer_role == Role::Primary
@@ -281,7 +293,7 @@ impl World {
         let is_kept = !self.oracle.copies[volume][1 - node].is_new;
         let peer_counts =
             !self.excuse_asynchronous() && peer_is_good && is_kept && outstanding.session == Some(self.watch.sessions);
-        // Its refusal of a write may be here long before the word that its disk has gone.
+        // The peer's refusal of a write may arrive long before the notification that its disk is gone.
         let has_gone = self.facts(1 - node, volume).is_some_and(|peer| peer.disk != DiskState::UpToDate);
         for (on, counts) in [(node, facts.disk == DiskState::UpToDate), (1 - node, peer_counts)] {
             let stable = &self.nodes[on].disks[volume].stable;
@@ -304,7 +316,7 @@ impl World {
         }
     }
 
-    /// Whatever has failed meanwhile: what a flush covers is stable on a copy that counts.
+    /// D2: checks that, whatever has failed, every flushed write is stable on at least one valid copy.
     fn check_somewhere(&mut self, copies: [(usize, bool); 2], volume: usize, due: &[(u64, u64)]) {
         let is_stable = |on: usize, sector: u64, id: u64| {
             let stable = &self.nodes[on].disks[volume].stable;
@@ -337,9 +349,9 @@ impl World {
         let (node, volume) = (outstanding.node, outstanding.volume);
         self.oracle.order += 1;
         self.lapse_if_split(volume);
-        // The other one has gone on alone, and this one has not noticed yet.
+        // The other node has continued alone, and this one has not noticed yet.
         let is_left = !self.facts(1 - node, volume).is_some_and(|other| other.is_connected());
-        // Or the other way round, and it still answers writes.
+        // Or this node has disconnected, and the other still acknowledges writes.
         let has_left = self.profile.is_asynchronous()
             && !facts.is_connected()
             && self.facts(1 - node, volume).is_some_and(|other| other.role == Role::Primary);
@@ -381,7 +393,7 @@ impl World {
         let (node, volume) = (outstanding.node, outstanding.volume);
         let Some(facts) = self.facts(node, volume) else { return };
         if matches!(outstanding.asked, Asked::Flush) {
-            // It has been said, and need not be said again.
+            // The failed flush has reported these writes, so later flushes need not.
             self.watch.unflushed[volume][node].clear();
         }
         let good_peer = facts.is_connected()
@@ -395,18 +407,18 @@ impl World {
         }
     }
 
-    /// Called for every operation on data that a machine begins.
+    /// Checks every data operation that a state machine starts (D7, D8).
     pub(crate) fn before_data_operation(&mut self, node: usize, volume: usize, operation: &DiskOperation) {
         let Some(((start, end), true)) = span_of(operation) else { return };
         if end > self.room(node, volume) {
             self.fail("D7", format!("{} writes data behind the device: {operation:?}", name(node)));
         }
         let Some(facts) = self.facts(node, volume) else { return };
-        // Behind, it still gets what was sent before its source went Ahead.
+        // A node that is Behind still receives the writes sent before its source went Ahead.
         let takes_blocks = facts.is_target() && facts.connection != ConnectionState::Behind;
-        // A target that waits for the name of a resync may have missed nothing: what is mirrored to it keeps its order.
+        // A target that is waiting for the resync ID may have missed nothing, and replicated writes keep their order.
         let lacks_nothing = self.watch.grows[volume] || self.watch.is_invalidated_whole[volume][node];
-        // So does what was asked for while both were in sync, however long it has waited for its sectors or a snapshot.
+        // So do writes submitted while both were in sync, however long they waited for their sectors or a snapshot.
         let is_from_before = || {
             self.client.outstanding.values().any(|request| match request.asked {
                 Asked::Write { id, .. } if (request.volume, request.session) == (volume, Some(self.watch.sessions)) => {
@@ -448,15 +460,15 @@ impl World {
         }
     }
 
-    /// The source knows the target's generation from its history only: then nobody has counted, and everything counts. So it
-    /// is after a start that was taken back although the target had just heard of it.
+    /// True if the target's generation appears only in the source's history. Changes were not tracked then, so a full
+    /// resync is due. This happens when a resync start is rolled back just after the target received it.
     fn is_known_from_history(&self, target: usize, volume: usize) -> bool {
         let source = self.stable_superblock(1 - target, volume);
         let current = self.stable_generation(target, volume);
         source.is_ok_and(|source| source.generations.history.iter().any(|old| Some(old.masked()) == current))
     }
 
-    /// What a power loss cannot take from a disk's superblock.
+    /// Returns a disk's superblock as it would be after a power loss.
     pub(crate) fn stable_superblock(&self, node: usize, volume: usize) -> Result<Rc<Superblock>, String> {
         let disk = self.nodes[node].metadata(&self.profile, volume);
         let remembered = self.nodes[node].remembered[volume];
@@ -469,7 +481,7 @@ impl World {
         superblock.ok().map(|superblock| superblock.generations.current.masked())
     }
 
-    /// The disk says that it is consistent, and of the generation at which the other one left it behind.
+    /// True if the disk is durably Consistent and still has the generation from when the other node continued alone.
     fn is_of_older_generation(&self, node: usize, volume: usize) -> bool {
         self.is_stably_consistent(node, volume)
             && self.oracle.copies[volume][1 - node].left_behind == self.stable_generation(node, volume)
@@ -479,7 +491,7 @@ impl World {
         self.stable_superblock(node, volume).is_ok_and(|superblock| superblock.flags.contains(DeviceFlags::CONSISTENT))
     }
 
-    /// It says that nothing of it is to be kept.
+    /// True if the disk is durably Inconsistent and flagged for a full resync.
     pub(crate) fn is_stably_invalid(&self, node: usize, volume: usize) -> bool {
         self.stable_superblock(node, volume).is_ok_and(|superblock| {
             let index = if superblock.format == shimai::metadata::layout::Format::V08 { 0 } else { 1 - node };
@@ -487,7 +499,7 @@ impl World {
         })
     }
 
-    /// Called after each event of a node.
+    /// Checks the invariants after each event of a node.
     pub(crate) fn observe(&mut self, node: usize) {
         for volume in 0..self.volumes() {
             let Some(facts) = self.facts(node, volume) else { return };
@@ -541,7 +553,7 @@ impl World {
                 connection => connection == ConnectionState::WfBitMapT,
             });
         if (!new.is_connected() || is_called_off) && self.watch.target[volume] == Some(node) {
-            // The next handshake decides anew, also for a new process.
+            // The next handshake chooses the target again, also for a new process.
             self.watch.target[volume] = None;
         }
         if was_connected != new.is_connected() || new.requests == 0 {
@@ -550,17 +562,17 @@ impl World {
         if was_connected && !new.is_connected() {
             self.let_reads_find(1 - node, volume, ..);
         }
-        // Back in time: what was not confirmed is sent again as soon as all volumes are compared.
+        // The peer reconnected in time: unconfirmed writes are retransmitted once all volumes have been compared.
         if self.profile.is_managed && !was_connected && new.is_in_sync() && new.requests > 0 {
             self.oracle.send_again(volume, node);
         }
         // A Primary may lose its peer and be demoted in one event.
         let was_written = old.is_some_and(|old| old.role == Role::Primary || old.peer_role == Role::Primary);
-        // The other disk has failed a write: what is answered from now on may be here only.
+        // The peer's disk has failed a write, so writes acknowledged from now on may exist only here.
         let is_only_good = [new.role, new.peer_role].contains(&Role::Primary)
             && (new.connection, new.peer_disk, new.disk)
                 == (ConnectionState::Connected, DiskState::Inconsistent, DiskState::UpToDate);
-        // Its writes are not mirrored yet, and are answered under a generation that the target has not.
+        // Writes are not replicated yet, and are acknowledged under a generation that the target lacks.
         let is_ahead_of_target = (new.role, new.connection) == (Role::Primary, ConnectionState::WfBitMapS);
         if new.is_alone() || (was_written && new.is_lonely()) || is_only_good || is_ahead_of_target {
             self.begin_alone(volume, node);
@@ -569,14 +581,14 @@ impl World {
             self.on_promoted(node, volume, new);
         }
         let was_mixed = old.is_some_and(|old| old.disk == DiskState::Inconsistent);
-        // Whatever that disk holds is the data now.
+        // After a forced promotion, the Inconsistent disk's contents are the data.
         self.watch.void |= was_mixed && new.disk == DiskState::UpToDate && self.operator.is_forcing_at_random(node);
-        // A disk that fails leaves its activity log behind as a process does that dies.
+        // A failed disk leaves an unapplied activity log, as a crashed process does.
         let went = new.disk <= DiskState::Failed && old.is_some_and(|old| old.disk > DiskState::Failed);
         self.watch.crashes += u64::from(went);
         let came = new.disk > DiskState::Failed && old.is_none_or(|old| old.disk <= DiskState::Failed);
         self.watch.attaches[node] += u64::from(came);
-        // It may have gone before the bits that a resync had cleared were written.
+        // The disk may have gone before the bits that a resync cleared were written.
         self.watch.resynced[volume] &= !came;
         // Detached, or failed.
         self.watch.disturbed |= old.is_some_and(|old| old.disk > new.disk && new.disk <= DiskState::Inconsistent);
@@ -600,15 +612,15 @@ impl World {
         }
         let came_in_sync = new.is_in_sync() && !old.is_some_and(|old| old.is_in_sync());
         if came_in_sync && self.watch.target[volume] == Some(node) {
-            // The target is done before the source hears of it.
+            // The target finishes before the source learns of it.
             let is_parted =
                 !self.facts(1 - node, volume).is_some_and(|source| source.is_connected() && !source.is_ahead());
             let own = is_parted.then(|| self.oracle.copies[volume][node].clone());
             self.oracle.adopt(volume, node);
-            // The source may never be seen in sync, if the target goes on alone at once.
+            // The source may never be observed in sync, if the target immediately continues alone.
             self.oracle.share(volume, 1 - node, [0, 1].map(|on| &self.nodes[on].disks[volume].view));
             if let Some(own) = own {
-                // The source may have gone on alone long ago.
+                // The source may have continued alone long ago.
                 self.oracle.copies[volume][node].allow(own);
             } else {
                 self.oracle.copies[volume][1 - node].left_behind = None;
@@ -636,7 +648,7 @@ impl World {
         }
     }
 
-    /// The node has decided (or agreed) to take the other one's data.
+    /// Handles a node becoming the resync target, and checks that it loses no acknowledged write (G4).
     fn on_target(&mut self, node: usize, volume: usize) {
         self.watch.target[volume] = Some(node);
         self.watch.resynced[volume] = true;
@@ -644,7 +656,7 @@ impl World {
         self.count("resyncs");
         self.watch.full_sync_was_due[volume] |= self.is_known_from_history(node, volume);
         if self.profile.promotes_both {
-            // It may be promoted, and read what it has been sent, before the resync ends.
+            // The target may be promoted, and read resynced data, before the resync ends.
             let source = self.oracle.copies[volume][1 - node].clone();
             self.oracle.copies[volume][node].allow(source);
         }
@@ -661,7 +673,8 @@ impl World {
         }
     }
 
-    /// A policy or `--discard-my-data` may cost a node what it alone has, but only if both have gone on alone.
+    /// Allows a policy or `--discard-my-data` to discard a node's own writes, but only if both nodes have continued
+    /// alone.
     fn allow_verdict(&mut self, node: usize, volume: usize) {
         let may_lose = self.operator.yields[node] || self.profile.may_discard_changes();
         let copies = &mut self.oracle.copies[volume];
@@ -671,7 +684,8 @@ impl World {
         }
     }
 
-    /// A resync that is interrupted goes on from the bitmap only if its target carries the id that the source's bitmap counts from.
+    /// G6: checks that the target has the ID that the source's bitmap is based on. An interrupted resync can resume
+    /// from the bitmap only then.
     fn check_name(&mut self, target: usize, volume: usize, facts: Facts) {
         let is_source = self.facts(1 - target, volume).is_some_and(|it| it.connection == ConnectionState::SyncSource);
         let Some(source) = self.stable_superblock(1 - target, volume).ok().filter(|_| is_source) else { return };
@@ -682,7 +696,7 @@ impl World {
         }
     }
 
-    /// A resync is about what was written, and after a crash about the extents of that; never about more.
+    /// G6: checks that a resync covers only written blocks or, after a crash, their extents.
     fn check_no_excess(&mut self, node: usize, volume: usize) {
         self.watch.full_sync_was_due[volume] |= self.operator.gave_up_data;
         if self.excuse_large_resync(volume) || self.excuse_forced_inconsistent() {
@@ -701,7 +715,7 @@ impl World {
         }
     }
 
-    /// Bits that became clear while the connection is whole: the copies agree there.
+    /// D6: checks that the copies agree in every block whose bit was cleared while both nodes are connected.
     fn on_bits_changed(&mut self, node: usize, volume: usize, facts: Facts) {
         let Some(process) = &self.nodes[node].process else { return };
         let peer = self.facts(1 - node, volume);
@@ -710,7 +724,7 @@ impl World {
         let was_known = known.len();
         let mut cleared = std::mem::take(&mut self.watch.cleared);
         update_words(&mut known, words(&process.resource, volume), &mut cleared);
-        // A bitmap that is being loaded says nothing yet.
+        // A bitmap that is still loading is not meaningful.
         let loaded = facts.disk >= DiskState::Negotiating;
         let judged = whole && loaded && was_known == known.len() && !self.excuse_forced_inconsistent();
         let [a, b] = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
@@ -724,16 +738,16 @@ impl World {
         }
     }
 
-    /// The other side has left the resync, wrote alone and keeps its own bit; this one has not heard of it yet.
+    /// True if the peer has left the resync, written `block` alone and marked it, before this node has noticed.
     fn peer_left(&self, node: usize, volume: usize, block: u64) -> bool {
         let Some(peer) = &self.nodes[1 - node].process else { return false };
         let facts = peer.facts[volume];
-        // What a disk that has gone keeps is for D4 to judge.
+        // The bitmap of a detached disk is checked by D4.
         matches!(facts.connection, ConnectionState::Connected | ConnectionState::Ahead)
             && (facts.dirty.is_none() || crate::machine::is_dirty(&peer.resource, volume, block))
     }
 
-    /// A write of an application or a disk works on the block, or nothing is promised of it.
+    /// True if a write to `block` is in flight anywhere, or the block is spoiled.
     pub(crate) fn is_busy(&self, volume: usize, block: u64) -> bool {
         let span = (block * 8, block * 8 + 8);
         self.is_being_written(volume, block)
@@ -756,12 +770,12 @@ impl World {
         self.watch.in_sync[volume] = in_sync;
         if self.watch.in_sync.iter().all(|in_sync| *in_sync) {
             self.watch.disturbed = false;
-            // What was given up is gone, unless somebody is still at it.
+            // The discarded data is gone now, unless a force or a restore is still in progress.
             self.operator.gave_up_data &= self.operator.is_forcing() || self.operator.restored.is_some();
         }
     }
 
-    /// A machine that stops connecting by itself must have found a split brain.
+    /// G2: checks that a state machine stops connecting by itself only after a split brain.
     fn observe_connection(&mut self, node: usize, facts: Facts) {
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         if facts.connection != ConnectionState::StandAlone {

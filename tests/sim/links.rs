@@ -1,4 +1,4 @@
-//! The engine's part of the network: what the machine asks of sockets, what it hears from them.
+//! Simulates the engine's network I/O: performs the state machine's socket actions and delivers socket events.
 
 use bytes::Bytes;
 use shimai::model::ids::{HandlerId, SocketId};
@@ -34,7 +34,7 @@ impl World {
         }
     }
 
-    /// Has an end looked at then, unless that happens before.
+    /// Schedules an arrival check for one end of a link at `time`, unless an earlier one is pending.
     fn look_at(&mut self, time: u64, link: u64, side: usize) {
         let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
         let time = time.max(self.now);
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// The machine closes a socket.
+    /// Closes a socket at the state machine's request.
     pub(crate) fn close(&mut self, socket: SocketId, how: Closing) {
         let Some((link, side)) = self.network.find(socket) else { return };
         self.keep_late_bytes(link, side);
@@ -91,7 +91,8 @@ impl World {
         self.tell_end(link, side);
     }
 
-    /// A receive that was under way may end after its socket was closed, even after the next connection was made.
+    /// Schedules a late delivery: a receive in flight may complete after its socket was closed, even after the next
+    /// connection was made.
     fn keep_late_bytes(&mut self, number: u64, side: usize) {
         let Some(link) = self.network.links.get(&number) else { return };
         let (node, socket) = (link.ends[side].node, link.ends[side].socket);
@@ -171,7 +172,7 @@ impl World {
         }
     }
 
-    /// One side of a link is gone without a word; the other one hears of it when the network lets it.
+    /// Drops one end of a link without a graceful close. The other end notices when the network allows.
     pub(crate) fn kill_link(&mut self, link: u64, side: usize) {
         self.network.cut(link);
         self.network.lose(link, side);
@@ -207,7 +208,7 @@ impl World {
         self.deliver(node, Event::Closed { socket, reason: reason.into() });
     }
 
-    /// The process is gone: what becomes of its sockets. With the power gone too the peer hears nothing.
+    /// Closes the sockets of a dead process. With `silently`, as after a power loss, the peer is not notified.
     pub(crate) fn drop_sockets(&mut self, node: usize, silently: bool) {
         let links: Vec<(u64, usize)> = self
             .network

@@ -1,11 +1,11 @@
-//! The one place that knows how to look into a resource.
+//! The only module that inspects the internal state of a `Resource`.
 
 use shimai::model::generation_id::GenerationId;
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::model::units::BlockIndex;
 use shimai::replica::Resource;
 
-/// What laws need to know of a volume, copied.
+/// A snapshot of a volume's state, for the invariants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Facts {
     pub(crate) disk: DiskState,
@@ -15,9 +15,9 @@ pub(crate) struct Facts {
     pub(crate) peer_disk: DiskState,
     pub(crate) current: Option<GenerationId>,
     pub(crate) device_sectors: u64,
-    /// Writes and disk operations that are under way or not confirmed.
+    /// The number of writes and disk operations that are in flight or unconfirmed.
     pub(crate) requests: usize,
-    /// Of those, the writes of the peer.
+    /// The number of the peer's writes among `requests`.
     pub(crate) peer_writes: usize,
     pub(crate) pinned: usize,
     /// Dirty blocks.
@@ -29,28 +29,28 @@ impl Facts {
         self.connection.is_connected()
     }
 
-    /// Connected, nothing to do, both disks good.
+    /// True if the nodes are connected with no resync, and both disks are UpToDate.
     pub(crate) fn is_in_sync(&self) -> bool {
         let good = self.disk == DiskState::UpToDate && self.peer_disk == DiskState::UpToDate;
         good && self.connection == ConnectionState::Connected
     }
 
-    /// The peer is told of writes, and not sent them.
+    /// True in the state Ahead, in which the peer is notified of writes but gets no data.
     pub(crate) fn is_ahead(&self) -> bool {
         self.connection == ConnectionState::Ahead
     }
 
-    /// No other disk gets what is written to this one.
+    /// True if writes to this disk reach no other disk.
     pub(crate) fn is_lonely(&self) -> bool {
         !self.is_connected() || self.peer_disk < DiskState::Inconsistent || self.is_ahead()
     }
 
-    /// Somebody writes and only this side's disk gets it: a new generation may begin here.
+    /// True if a node is Primary and only this disk gets its writes, so a new generation may start here.
     pub(crate) fn is_alone(&self) -> bool {
         self.is_lonely() && (self.role == Role::Primary || self.peer_role == Role::Primary)
     }
 
-    /// This side takes (or is about to take) the peer's data.
+    /// True if this node is, or is about to be, the resync target.
     pub(crate) fn is_target(&self) -> bool {
         use ConnectionState as C;
         matches!(self.connection, C::WfBitMapT | C::WfSyncUuid | C::SyncTarget | C::PausedSyncT | C::Behind)

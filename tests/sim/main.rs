@@ -1,15 +1,16 @@
-//! The deterministic simulator: two real machines in a seeded world of disks, a network, applications and operators.
+//! The deterministic simulator: two production state machines with seeded disks, network, applications and operators.
 //!
 //! ```text
-//! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ told worlds      script ─ faults by bytes
-//! world, host, links ─ the queue and the engine's part: client (by nbd), operator, faults, decay act; disk, network, contents are what they act on; tap changes packets
-//! oracle ─ what was promised     laws, states, checkpoints, history (by zones) ─ what must hold     fork ─ what a disk would say after a power loss
-//! operator/advised ─ follows `why`     laws/stale ─ invariants about old copies     laws/excuses ─ all that the invariants waive
-//! cluster ─ the same pair under the manager
-//! protocol ─ apart from all that: every order of steps in a small model of the generations
+//! runner ─ seeds, reports, shrinking     mutants ─ deliberate bugs that must be found     stories ─ scripted scenarios     script ─ faults from bytes
+//! world, host, links ─ event queue and simulated engine     client (through nbd), operator, faults, decay ─ actors
+//! disk, network, contents ─ device models     tap ─ modifies packets     oracle ─ the guarantees given to clients
+//! laws, states, checkpoints, history (through zones) ─ invariants     fork ─ a disk's state after a power loss
+//! operator/advised ─ follows `why`     laws/stale ─ invariants about old copies     laws/excuses ─ exemptions from the invariants
+//! cluster ─ the same pair under the cluster manager
+//! protocol ─ separate: explores every order of steps in a small model of the generations
 //! ```
 //!
-//! Not here: processes, sockets and files (`tests/e2e`).
+//! Real processes, sockets and files are tested in `tests/e2e`.
 
 mod checkpoints;
 mod client;
@@ -44,6 +45,7 @@ mod tap;
 mod world;
 mod zones;
 
-/// Worlds are made of small things that live for a moment, and of megabytes that the system's allocator would map anew each time.
+/// Simulations allocate many short-lived small objects, and large buffers that the system allocator would map again
+/// each time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

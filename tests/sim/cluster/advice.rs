@@ -1,15 +1,17 @@
-//! Law W1 under the manager: where nobody is to serve, `why` names a way out, and it is one that the cluster takes.
+//! Invariant W1 under the cluster manager: if no node is going to serve the volume, `why` suggests a remedy that the
+//! cluster accepts.
 
 use shimai::cluster::configuration::Role;
 use shimai::cluster::{effective, schedule, why};
 
 use super::world::{DATA, NAMES, World};
 
-/// What a daemon refuses for a volume that the cluster grants.
+/// The commands that a daemon refuses for a cluster-managed volume.
 const BY_HAND: [&str; 3] = ["shimai secondary ", "shimai down ", "shimai resume-io "];
 
 impl World {
-    /// Of the log as it is, seen with a quorum and without. Once for each state that an operator comes upon.
+    /// Checks the advice of `why` for the committed state, with and without quorum. Each state that the operator sees
+    /// is checked once.
     pub(crate) fn check_why(&mut self) {
         for command in (0..DATA).flat_map(|host| self.pair.advice(host)).collect::<Vec<_>>() {
             let promotes = command.replace("primary --force", "").contains("shimai primary ");
@@ -32,7 +34,7 @@ impl World {
         self.pair.count("checks: the manager's way out");
         let text = why(&configuration, &status, self.date(), "data").unwrap_or_default();
         let next = text.lines().find_map(|line| line.trim().strip_prefix("next: ")).unwrap_or_default();
-        // No rule of these worlds keeps a volume from being served, so a look at the rules is no way out.
+        // No constraint in these runs blocks the volume, so advice to inspect constraints is not a remedy.
         let ways = match self.laws.record() {
             _ if !has_quorum => &["quorum explain"][..],
             None => &["primary --force"],

@@ -1,5 +1,6 @@
-//! Witnesses, beside the applications of the pair: each writes blocks of its own with FUA and reads everybody's, one request at a time,
-//! at whichever node calls itself Primary. One that loses patience goes elsewhere, and nobody knows whether its write happened.
+//! Linearizability clients, in addition to the pair's applications. Each writes its own blocks with FUA and reads all
+//! blocks, one request at a time, on any node that claims to be Primary. After a timeout a client moves on, and the
+//! outcome of its write is unknown.
 
 use bytes::Bytes;
 use shimai::model::ids::RequestId;
@@ -13,13 +14,13 @@ use crate::oracle::{Seen, look};
 use crate::profile::MILLISECOND;
 
 const CLIENTS: usize = 2;
-/// The first ones of the volume; nobody else writes there.
+/// The number of blocks at the start of the volume that only these clients write.
 pub(crate) const BLOCKS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     request: RequestId,
-    /// Its name in the history.
+    /// The operation's ID in the history.
     operation: u64,
     sector: u64,
     since: u64,
@@ -68,7 +69,7 @@ pub(crate) fn act(world: &mut World, client: usize) {
     world.clients[client].pending = Some(Pending { request, operation, sector, since: world.now, tenure });
 }
 
-/// Any reply of a replica, with what it has read if it is no error.
+/// Handles any reply from a replica. `parts` holds the data read, or is `None` for an error.
 pub(crate) fn on_reply(world: &mut World, host: HostId, request: RequestId, parts: Option<Vec<Bytes>>) {
     let asker = world.clients.iter().position(|client| client.pending.is_some_and(|it| it.request == request));
     let pending = asker.and_then(|client| world.clients[client].pending.take());
@@ -83,7 +84,7 @@ pub(crate) fn on_reply(world: &mut World, host: HostId, request: RequestId, part
         Seen::Zeroes | Seen::Garbage => 0,
     };
     world.clients[client].answered_at = world.now;
-    // What a disk has taken of a write that it has failed may go with the next flush that it fails.
+    // Data from a failed write may vanish when the same disk fails its next flush.
     let is_stable =
         |node: &Node| look(pending.sector, node.disks[0].stable.sector(pending.sector)) == Seen::Write(value);
     let has_failed = world.pair.oracle.record(value).is_some_and(|write| write.ended.is_some() && !write.acked);

@@ -1,4 +1,4 @@
-//! Two voters without a third: what the shell does for the pair's machine.
+//! Two-node failover without a third vote: simulates the I/O layer around the `Pair` state machine.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::raft::Raft;
 use super::world::{Happening, HostId, Mend, NAMES, Shot, World};
 use crate::profile::{MILLISECOND, SECOND};
 
-/// How long the other node leaves the holder time to shoot.
+/// How long the other node waits, so that the grant's holder can fence first.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn start(host: HostId, incarnation: Incarnation) -> Pair {
@@ -19,7 +19,8 @@ pub(crate) fn start(host: HostId, incarnation: Incarnation) -> Pair {
 }
 
 impl Process {
-    /// Nobody but a peer of the same history is listened to; a later one tells that this one is over.
+    /// Handles a message, but only from a peer with the same voter-set epoch (`charter`). A later epoch means that this
+    /// member's store is obsolete.
     pub(crate) fn on_envelope(
         &mut self,
         world: &mut World,
@@ -28,10 +29,10 @@ impl Process {
         letter: Letter,
     ) {
         let own = self.raft.store.charter;
-        // Whom nobody believes hears nobody either: the connection is refused.
+        // A member with an untrusted store receives nothing either, because its connections are refused.
         self.is_out |= world.doubtful == Some(self.host);
         if charter == own || mutant(122) {
-            // A store that was taken from a copy lacks a start that the log knows.
+            // A store restored from a copy lacks an incarnation that the log has.
             let latest = self.state.members.get(NAMES[from]).and_then(|member| member.incarnation);
             let shown = world.hosts[from].process.as_ref().map(|process| process.raft.store.starts.as_slice());
             let is_forgotten = |shown| forgotten_start(shown, latest.as_slice()).is_some();
@@ -53,7 +54,7 @@ impl Process {
         }
     }
 
-    /// Says that this node is there, and notes when the other is not.
+    /// Sends a heartbeat to the peer, and reports the peer as lost after a lease of silence.
     pub(crate) fn watch_peer(&mut self, world: &mut World) {
         if self.pair.is_none() {
             return;
@@ -67,7 +68,7 @@ impl Process {
         }
     }
 
-    /// Brings an event to the pair's machine and does what it asks for.
+    /// Passes an event to the `Pair` state machine and performs its actions.
     pub(crate) fn duel(&mut self, world: &mut World, event: PairEvent) {
         let Some(mut pair) = self.pair.take() else { return };
         if matches!(event, PairEvent::Heard { .. }) {
@@ -106,13 +107,13 @@ impl Process {
         }
     }
 
-    /// Whether both vote in the charter of this store. A member of the model keeps its number when it begins anew, so what the log says
-    /// of it in a former charter must not count.
+    /// True if both nodes vote in this store's voter-set epoch. A simulated member keeps its number after a wipe, so
+    /// log entries from an earlier epoch must not count.
     fn is_half(&self) -> bool {
         self.state.charter == self.raft.store.charter && self.voters.len() == 2 && self.raft.voters().len() == 2
     }
 
-    /// Whether it may end its peer's run, and do without it.
+    /// True if this node is armed to fence its peer and continue alone.
     fn may_rewrite(&self, world: &World) -> bool {
         self.pair.as_ref().is_some_and(|pair| pair.armed_against(self.view(world)).is_some())
     }

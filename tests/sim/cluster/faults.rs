@@ -1,4 +1,4 @@
-//! What goes wrong, how often, and how it ends.
+//! The faults of a cluster simulation: their kinds, frequencies and repairs.
 
 use shimai::cluster::grants::Means;
 use shimai::replica::settings::{Congestion, Fencing};
@@ -15,32 +15,32 @@ use crate::rng::Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// One way of the control network.
+    /// Cuts one direction of a control network link.
     CutControl,
-    /// One way between the replicas; what is in sockets arrives later.
+    /// Cuts one direction of the replication link. Data in the sockets arrives later.
     CutData,
-    /// All ways of a member to the log; the replicas still see each other.
+    /// Cuts all control links of one member. The replication link stays up.
     Exclude,
-    /// Both networks, both ways.
+    /// Cuts a member off both networks, in both directions.
     Isolate,
     Pause,
-    /// The machine stands still with its clock.
+    /// Freezes the machine, including its clock.
     Suspend,
     Kill,
     PowerLoss,
-    /// What happens to the disks and links of a pair without a manager, too.
+    /// A disk or link fault from the simulation of an unmanaged pair.
     Pair(profile::Fault),
-    /// A member does not follow the log.
+    /// A member stops applying the log for a while.
     Lag,
-    /// An operator wants the resource elsewhere.
+    /// An operator moves the resource.
     Move,
-    /// An operator empties a node for a while.
+    /// An operator puts a node in standby for a while.
     Standby,
-    /// An operator gives data up, be the holder dead or not.
+    /// An operator runs `primary --force`, whether or not the grant's holder is alive.
     Force,
     /// An operator invalidates the Secondary's copy, from either node.
     Invalidate,
-    /// The store of a member's log is taken from a copy.
+    /// A member's cluster store is restored from an old copy.
     RollBack,
 }
 
@@ -67,7 +67,7 @@ const ORDINARY: [Fault; 20] = [
     Fault::RollBack,
 ];
 
-/// Only where they are asked for.
+/// The faults that occur only in profiles that select them.
 const OTHERS: [Fault; 5] = [
     Fault::Force,
     Fault::Invalidate,
@@ -76,33 +76,33 @@ const OTHERS: [Fault; 5] = [
     Fault::Pair(profile::Fault::PauseSync),
 ];
 
-/// What a world is like.
+/// The parameters of one cluster simulation run.
 #[derive(Clone, Debug)]
 pub(crate) struct Profile {
     pub(crate) seed: u64,
-    /// By what one of two goes on alone; `None`: there is an arbiter.
+    /// The mechanism that lets one of two nodes continue alone, or `None` if there is an arbiter.
     pub(crate) means: Option<Means>,
-    /// Faults, each with the mean time between two.
+    /// The enabled faults, each with its mean interval.
     pub(crate) faults: Vec<(Fault, u64)>,
-    /// For how long they happen.
+    /// How long faults are injected.
     pub(crate) horizon: u64,
-    /// Whether plans have lost nodes fenced, and whether the switch always says that they are off.
+    /// `fences`: plans fence lost nodes. `lies`: the power switch always reports them as off.
     pub(crate) fences: bool,
     pub(crate) lies: bool,
     /// The longest time between two requests of a client.
     pub(crate) gap: u64,
-    /// How long a client waits for an answer.
+    /// A client's request timeout.
     pub(crate) patience: u64,
-    /// The longest time that something stays broken.
+    /// The maximum duration of a fault.
     pub(crate) duration: u64,
-    /// So many faults more follow a change of a replica's tenure or of the record within 20 ms.
+    /// The number of extra faults to inject within 20 ms of a change in a replica's tenure or in the grant record.
     pub(crate) ambushes: u64,
-    /// The volumes grow so often.
+    /// The interval at which the volumes grow, if they do.
     pub(crate) grows: Option<u64>,
 }
 
 impl Profile {
-    /// Each fault is there or not, as the seed says.
+    /// Generates a profile from `seed`, with a random subset of the ordinary faults.
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed).fork(1);
         let mut faults = Vec::new();
@@ -127,7 +127,7 @@ impl Profile {
         }
     }
 
-    /// The same world with other faults: `Kill:500,Pause:2000` gives each with the mean milliseconds between two.
+    /// Replaces the profile's faults. `Kill:500,Pause:2000` gives each fault with its mean interval in milliseconds.
     pub(crate) fn with_faults(self, words: &str) -> Self {
         let parse = |word: &str| {
             let (name, gap) = word.split_once(':')?;
@@ -152,7 +152,7 @@ impl Profile {
         Self { means: Some(Means::Register), ..Self::pair(seed) }
     }
 
-    /// Disks fail, are taken away and put back, while the resource moves and the log is late.
+    /// A profile in which disks fail, detach and reattach while the resource moves and the log lags.
     pub(crate) fn bad_disks(seed: u64) -> Self {
         let others = [
             "Pair(DiskError):2500,Kill:4000,Lag:4000,Pair(Cut):4000",
@@ -161,14 +161,15 @@ impl Profile {
         Self::draw(seed).with_faults(&format!("Pair(Detach):2000,Move:1500,{}", others[(seed >> 1 & 1) as usize]))
     }
 
-    /// Connections of the replicas end and are there again at once, while the log is late.
+    /// A profile in which replication connections drop and reconnect immediately while the log lags.
     pub(crate) fn flapping(seed: u64) -> Self {
         let others = ["Kill:3000", "PowerLoss:3000", "Pair(DiskError):4000,Pair(Detach):4000", "Move:2000,Pause:3000"];
         let faults = format!("Pair(Cut):700,Lag:500,Exclude:3000,{}", others[(seed >> 1 & 3) as usize]);
         Self { duration: SECOND, ..Self::draw(seed).with_faults(&faults) }
     }
 
-    /// Faults lie in ambush while the resource moves; disks fill up and grow, links stall, resyncs are paused.
+    /// A high-fault profile: faults follow state changes while the resource moves, disks fill up and grow, links stall
+    /// and resyncs pause.
     pub(crate) fn stormy(seed: u64) -> Self {
         let (mut profile, mut rng) = (Self::draw(seed), Rng::new(seed).fork(2));
         profile.faults.retain(|(fault, _)| *fault != Fault::Move);
@@ -184,12 +185,12 @@ impl Profile {
         Self { ambushes: 16, ..Self::draw(seed).with_faults("Invalidate:1500,Pair(Detach):3000") }
     }
 
-    /// An operator forces a resource to wherever it is not.
+    /// A profile in which an operator forces the promotion of a node that does not serve.
     pub(crate) fn forced(seed: u64) -> Self {
         Self { duration: 5 * SECOND, ..Self::draw(seed).with_faults("Isolate:3000,CutData:2000,Kill:4000,Force:1000") }
     }
 
-    /// Disks, links, settings and applications as the seed has them without a manager, but small, and with protocol C.
+    /// Returns the seed's profile for the replica pair, adapted to small volumes and protocol C.
     pub(crate) fn of_the_pair(&self) -> profile::Profile {
         let drawn = profile::Profile::draw(self.seed);
         let own = |&(fault, gap): &(Fault, u64)| if let Fault::Pair(fault) = fault { Some((fault, gap)) } else { None };
@@ -225,7 +226,7 @@ pub(crate) fn begin(world: &mut World) {
     }
 }
 
-/// Something has changed that others do not know yet.
+/// May schedule a fault just after a state change, before the other members have learned of it.
 pub(crate) fn lie_in_wait(world: &mut World) {
     if world.is_troubled && world.profile.ambushes > 0 && !world.profile.faults.is_empty() && world.rng.chance(150) {
         world.profile.ambushes -= 1;
@@ -236,7 +237,7 @@ pub(crate) fn lie_in_wait(world: &mut World) {
     }
 }
 
-/// A fault whose time has come, and will again.
+/// Injects a periodic fault and schedules its next occurrence.
 pub(crate) fn strike(world: &mut World, fault: Fault) {
     let gap = world.profile.faults.iter().find(|(other, _)| *other == fault).map_or(SECOND, |(_, gap)| *gap);
     let next = world.now + 1 + world.rng.below(2 * gap);
@@ -246,7 +247,7 @@ pub(crate) fn strike(world: &mut World, fault: Fault) {
 
 pub(crate) fn inflict(world: &mut World, fault: Fault) {
     world.pair.count(&format!("{fault:?}"));
-    // Short ones are as frequent as long ones in proportion, and some are just long.
+    // Half of the durations are spread over all magnitudes, and the other half are long.
     let shortest = if world.rng.below(2) == 0 { MILLISECOND } else { world.profile.duration / 2 };
     let end = world.now + world.rng.spread(shortest, world.profile.duration);
     let any = world.rng.below(world.hosts.len() as u64) as HostId;
@@ -300,7 +301,7 @@ pub(crate) fn inflict(world: &mut World, fault: Fault) {
                 world.kill(any, false);
                 world.tell(|| format!("{}'s store is taken from a copy", NAMES[any]));
                 world.hosts[any].store = world.hosts[any].copy.clone();
-                // Its header tells that it is a copy, unless everybody else can tell it too.
+                // The store's header marks it as a copy, unless all other members can detect that themselves.
                 let latest = world.laws.state().members[NAMES[any]].incarnation;
                 let knows = |host: &Host| {
                     host.process.as_ref().is_some_and(|process| {
@@ -352,14 +353,14 @@ pub(crate) fn mend(world: &mut World, mend: Mend) {
     }
 }
 
-/// The host is off, and starts again some time later.
+/// Powers a host off, and restarts it after a random delay.
 fn reset(world: &mut World, host: HostId) {
     world.kill(host, true);
     let end = world.now + world.rng.spread(MILLISECOND, world.profile.duration);
     world.schedule(end, Happening::Mend(Mend::Start(host)));
 }
 
-/// Whoever has asked hears of it if it is still there.
+/// Executes a fence request, and notifies the requester if the same incarnation is still running.
 fn shoot(world: &mut World, shot: Shot) {
     if shot.is_confirmed || world.rng.coin() {
         reset(world, shot.victim);
@@ -370,7 +371,7 @@ fn shoot(world: &mut World, shot: Shot) {
     }
 }
 
-/// All that is broken ends.
+/// Repairs all faults and starts all hosts.
 pub(crate) fn end_all(world: &mut World) {
     (world.is_troubled, world.control_cut, world.wishes.standby) = Default::default();
     world.pair.heal();

@@ -1,4 +1,5 @@
-//! What witnesses saw: each block is a register, through every failover, until an operator gives data up.
+//! Checks the clients' history: each block must be a linearizable register across all failovers, until an operator
+//! discards data.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ struct Operation {
     kind: Kind,
     block: usize,
     began: u64,
-    /// `None` is in doubt.
+    /// The completion time, or `None` if the outcome is unknown.
     ended: Option<u64>,
     value: u64,
 }
@@ -23,7 +24,7 @@ struct Operation {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     operations: BTreeMap<u64, Operation>,
-    /// When data was given up by an operator's word.
+    /// The times at which an operator discarded data with `primary --force`.
     pub(crate) forced: Vec<u64>,
 }
 
@@ -43,12 +44,12 @@ impl History {
         }
     }
 
-    /// Whether there is such an order; if not, two values that contradict each other.
+    /// Checks that the operations on `block` are linearizable. The error names two contradicting values.
     pub(crate) fn judge(&self, block: usize) -> Result<(), String> {
         let begin = self.forced.iter().copied().chain([0]).max().unwrap_or_default();
         let mut zones: BTreeMap<u64, Zone> = BTreeMap::new();
         let all = self.operations.values().filter(|it| it.block == block);
-        // Of what was written before data was given up, any one value may have stayed.
+        // Any one of the values written before data was discarded may have survived.
         let is_old =
             |value: u64| self.operations.get(&value).is_some_and(|it| it.ended.is_some_and(|ended| ended <= begin));
         zones.insert(0, Zone::of_write(0, begin, Some(begin)));
@@ -77,7 +78,7 @@ impl History {
 mod tests {
     use super::*;
 
-    /// Kind, value, beginning, end.
+    /// Checks a history of (kind, value, start, end) against the expected result.
     fn check(operations: &[(Kind, u64, u64, u64)], is_right: bool) {
         let mut history = History::default();
         for (id, (kind, value, began, ended)) in (100..).zip(operations) {
@@ -98,7 +99,7 @@ mod tests {
         check(&[(Write(1), 0, 1, 5), (Read, 0, 2, 3), (Read, 1, 4, 6)], true);
         check(&[(Write(1), 0, 1, 9), (Read, 1, 2, 3), (Read, 0, 4, 5)], false);
         check(&[(Write(1), 0, 1, 2), (Write(2), 0, 3, 4), (Read, 1, 5, 6)], false);
-        // A write in doubt happens late or never, but not twice.
+        // A write with an unknown outcome may take effect late or never, but not twice.
         check(&[(Write(1), 0, 1, 0), (Write(2), 0, 2, 3), (Read, 2, 4, 5), (Read, 1, 6, 7)], true);
         check(&[(Write(1), 0, 1, 0), (Read, 1, 2, 3), (Write(2), 0, 4, 5), (Read, 1, 6, 7)], false);
         check(&[(Write(1), 0, 1, 0), (Write(2), 0, 2, 3), (Read, 2, 4, 5)], true);

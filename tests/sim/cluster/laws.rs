@@ -1,6 +1,7 @@
-//! What must hold besides the laws of the pair. Numbers are those of the cluster's laws in `docs/dev/grants.md`.
+//! The cluster's invariants, checked in addition to those of the pair. Their numbers come from `docs/dev/grants.md`.
 //!
-//! The truth is the log as far as anybody has committed it: it knows more than any member.
+//! The reference is the log up to the highest entry that any member has committed, which may be more than a given
+//! member knows.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -22,18 +23,19 @@ use crate::profile::SECOND;
 #[derive(Default)]
 pub(crate) struct Laws {
     log: Vec<Rc<Slot>>,
-    /// The state after each entry, and whether that has changed it. Members share these: applying knows nothing but the log.
+    /// The state after each entry, and whether the entry changed it. Members share these states, because applying
+    /// depends only on the log.
     states: Vec<(Arc<ClusterState>, bool)>,
-    /// Which host and start has answered under each grant.
+    /// For each grant epoch, the host and incarnation that replied to clients under it.
     served: BTreeMap<u64, (HostId, u64)>,
     /// Whether each replica has been Primary since it was last granted the volume.
     pub(crate) has_served: [bool; DATA],
-    /// How long the log was when `why` was last asked.
+    /// The log's length when `why` was last checked.
     pub(crate) explained: usize,
 }
 
 impl Laws {
-    /// Of a cluster that is founded and configured.
+    /// Creates the initial log of a founded and configured cluster.
     pub(crate) fn new(hosts: usize, wishes: Wishes) -> Self {
         let (mut laws, slot) = (Self::default(), |payload| Rc::new(Slot { by: LeaderId::default(), payload }));
         laws.follow(slot(Payload::Voters((0..hosts).collect())));
@@ -51,7 +53,7 @@ impl Laws {
         laws
     }
 
-    /// Of a member that has all of it.
+    /// Returns the store of a member that has the whole log.
     pub(crate) fn store(&self) -> Store {
         Store { log: self.log.clone(), committed: self.log.len(), charter: self.state().charter, ..Store::default() }
     }
@@ -87,7 +89,7 @@ impl Laws {
 }
 
 impl World {
-    /// Nobody goes on alone without everything that was committed before.
+    /// Checks that a node that continues alone has every committed entry (C11).
     pub(crate) fn on_rewritten(&mut self, store: &Store) {
         let log = &self.laws.log;
         if store.log.len() < log.len() || !log.iter().zip(&store.log).all(|(one, other)| Rc::ptr_eq(one, other)) {
@@ -95,7 +97,7 @@ impl World {
         }
     }
 
-    /// Somebody may have committed more of the log.
+    /// Extends the reference log with a member's newly committed entries, and checks them.
     pub(crate) fn on_committed(&mut self, raft: &Raft) {
         let (known, committed) = (self.laws.log.len(), raft.committed);
         if (1..=known).contains(&committed)
@@ -125,7 +127,8 @@ impl World {
         }
     }
 
-    /// C8: only counted ones are granted, epochs grow by one. C1: not before the last lease has ended.
+    /// Checks a change of the grant record. C8: only nodes in the in-sync set get a grant, and epochs grow by one. C1:
+    /// no grant before the previous lease has expired.
     fn check_record(&mut self, before: &Record) {
         let after = self.laws.record().cloned().unwrap_or_default();
         if let Some(holder) = after.holder.as_ref().filter(|_| after.epoch != before.epoch) {
@@ -154,7 +157,7 @@ impl World {
         self.check_counted();
     }
 
-    /// C1: a replica that knows of a grant lets no holder of an earlier one in.
+    /// C1: a replica that knows of a grant refuses connections from the holder of an earlier one.
     pub(crate) fn check_seal(&mut self) {
         let states =
             [0, 1].map(|host| self.pair.facts(host, 0).map_or(ConnectionState::StandAlone, |it| it.connection));
@@ -169,7 +172,7 @@ impl World {
         }
     }
 
-    /// C9: generations never make the only copy that counts the target of a resync.
+    /// C9: a comparison of generations never makes the only copy in the in-sync set a resync target.
     ///
     /// The resync of space that a resize adds is not decided by generations, and overwrites no earlier data.
     pub(crate) fn check_source(&mut self) {
@@ -183,7 +186,7 @@ impl World {
         }
     }
 
-    /// C7: no copy has an acknowledged write that a counted one lacks.
+    /// C7: every copy in the in-sync set has all acknowledged writes.
     fn check_counted(&mut self) {
         let counts = |host: &HostId| self.laws.counts(*host);
         let lacks = |(host, volume): (HostId, usize)| {
@@ -197,7 +200,8 @@ impl World {
         }
     }
 
-    /// A replica answers with success; in which tenure. C1: under a live lease of the last grant. C8: nobody else under that one.
+    /// Checks a successful reply, and returns the replica's tenure. C1: the replica has a valid lease for the latest
+    /// grant. C8: no other process has served under that grant.
     pub(crate) fn check_reply(&mut self, host: HostId) -> u64 {
         self.pair.count("requests answered");
         let (name, by) = (NAMES[host], (host, self.hosts[host].starts));
@@ -216,7 +220,8 @@ impl World {
         tenure
     }
 
-    /// C12: what is missing for peace. One node serves and has the address, both count, and everybody is answered.
+    /// C12: returns the reason why the cluster has not recovered yet. Recovered means that one node serves and has the
+    /// virtual IP, both are in the in-sync set, and all clients get replies.
     pub(crate) fn unrest(&self) -> Option<&'static str> {
         let Some(record) = self.laws.record() else { return Some("nobody was ever granted") };
         let Some(holder) = record.holder.as_ref().map(|it| host_of(&it.node)) else { return Some("nobody holds") };

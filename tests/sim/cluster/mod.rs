@@ -1,13 +1,14 @@
-//! Whole clusters in a seeded world: the product's controllers (membership, scheduler, rounds, grants, leases) over a model log, and
-//! at the other end of their orders the product's replicas, in the world of the folder above and under all of its laws.
+//! Seeded simulation of whole clusters. The production controllers (membership, scheduler, transitions, grants, leases)
+//! run on a model Raft log and drive production replicas. The replicas run in the parent directory's pair simulation,
+//! with all its invariants.
 //!
 //! ```text
-//! runner ─ seeds and reports        
-//! world ─ queue, hosts, the members' network     faults, operator ─ what goes wrong, what people do     laws, history ─ what must hold
-//! process, duel ─ one daemon: machines and shell     replica, address, power ─ what it runs     raft ─ the model log     clients ─ programs
+//! runner ─ seeds and reports
+//! world ─ event queue, hosts, control network     faults, operator ─ injected faults, admin commands     laws, history ─ invariants
+//! process, duel ─ one daemon's state machines and I/O     replica, address, power ─ what it manages     raft ─ the model log     clients ─ applications
 //! ```
 //!
-//! `SHIMAI_GRANTS_SEEDS=n` runs more worlds, `SHIMAI_GRANTS_SEED=n` one of them, with its timeline.
+//! `SHIMAI_GRANTS_SEEDS=n` runs `n` seeds. `SHIMAI_GRANTS_SEED=n` runs one seed and prints its timeline.
 
 #![expect(clippy::large_enum_variant, reason = "worlds are small, and their letters are moved")]
 

@@ -1,4 +1,5 @@
-//! What people do. They never promote, clean up, or solve a split brain that they have not made: a cluster that needs that after a fault has failed.
+//! The simulated operator. It never promotes, cleans up or resolves a split brain that it did not cause: a cluster that
+//! needs such help after a fault has failed the test.
 
 use shimai::cluster::controller::FORCE_PATIENCE;
 use shimai::cluster::effective;
@@ -22,7 +23,7 @@ constraint colocation add address with Promoted data-clone
 constraint order promote data-clone then start address
 ";
 
-/// What people have asked for besides the services.
+/// The operator's desired settings, in addition to the fixed services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wishes {
     pub(crate) fences: bool,
@@ -31,7 +32,7 @@ pub(crate) struct Wishes {
 }
 
 impl Wishes {
-    /// The entry that makes them the configuration.
+    /// Builds the log entry that configures these settings.
     pub(crate) fn entry(self, state: &ClusterState) -> Entry {
         let mut text = format!("property set stonith-enabled={}\n{SERVICES}", self.fences);
         text.extend(self.promoted.map(|host| {
@@ -50,7 +51,8 @@ impl Wishes {
     }
 }
 
-/// Somebody looks in now and then: names the first Primary, types what is wanted until it holds, and puts disks back.
+/// Runs the operator's periodic visit: selects the first Primary, repeats configuration changes until they apply, and
+/// reattaches disks.
 pub(crate) fn visit(world: &mut World) {
     let next = world.now + world.rng.spread(20 * MILLISECOND, 1000 * MILLISECOND);
     world.schedule(next, Happening::Visit);
@@ -71,7 +73,8 @@ pub(crate) fn visit(world: &mut World) {
     }
 }
 
-/// What a source that keeps its disk (`on-io-error pass_on`) could not read is tried again at the next connection, as with DRBD.
+/// Cuts the link after a resync that read errors left incomplete (`on-io-error pass_on`). As in DRBD, those blocks are
+/// retried on the next connection.
 fn reconnect_unfinished(world: &mut World, host: HostId) {
     let is_left =
         |facts: Facts| (facts.disk, facts.connection) == (DiskState::Inconsistent, ConnectionState::Connected);
@@ -89,7 +92,7 @@ pub(crate) fn type_wishes(world: &mut World) {
     }
 }
 
-/// On a node whose copy does not count, and that does not see the other.
+/// Runs `primary --force` on `host`, if it is disconnected and not in the in-sync set.
 pub(crate) fn give_up_data(world: &mut World, host: HostId) {
     let is_old =
         |facts: Facts| facts.disk >= DiskState::Outdated && facts.role == Role::Secondary && !facts.is_connected();
@@ -116,7 +119,7 @@ pub(crate) fn invalidate_secondary(world: &mut World, host: HostId) {
     world.pair.command(host, command);
 }
 
-/// After that, the copy that does not count is discarded.
+/// Resolves a split brain after `give_up_data`, by discarding the copy that is not in the in-sync set.
 fn resolve(world: &mut World, host: HostId) {
     let stands_alone = world.pair.facts(host, 0).is_some_and(|facts| facts.connection == ConnectionState::StandAlone);
     // `primary --force` blocks until it is granted or times out. Meanwhile the operator does not discard the forced copy.
@@ -126,7 +129,7 @@ fn resolve(world: &mut World, host: HostId) {
     }
 }
 
-/// `shimai primary --force`.
+/// Runs `shimai primary --force` on `host`.
 fn force(world: &mut World, host: HostId) {
     let has_disk = |volume| world.pair.facts(host, volume).is_some_and(|facts| facts.disk >= DiskState::Inconsistent);
     if (0..world.pair.volumes()).all(has_disk) {

@@ -1,4 +1,5 @@
-//! The product's machine for fencing, as plans use it, and a power switch that works, fails, or only says that it has worked.
+//! Drives the production fencing state machine for plans, with a power switch that can work, fail or falsely report
+//! success.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,13 +20,13 @@ use super::process::{Input, Process};
 use super::world::{Happening, HostId, Mend, NAMES, World, host_of};
 use crate::profile::{MILLISECOND, SECOND};
 
-/// After this long somebody switches a host on whose fencer has not lived to do it.
+/// The delay after which a fenced host is powered on anyway, in case the fencing node died first.
 const FORGOTTEN: u64 = 8 * SECOND;
 
-/// What a daemon has for it.
+/// A daemon's fencing state.
 pub(crate) struct Power {
     pub(crate) machine: Fencing,
-    /// Nodes that a plan has fenced, for its answer.
+    /// The operation ID of the plan's pending fence action, by node.
     fenced: BTreeMap<String, Ticket>,
 }
 
@@ -87,7 +88,8 @@ impl Process {
         }
     }
 
-    /// C5: who is confirmed has ended, unless the switch lies about its state as well.
+    /// Handles a confirmed fencing. C5: the fenced incarnation has ended, unless the switch also lies about the power
+    /// state.
     fn on_fenced(&mut self, world: &mut World, Confirmation { node, incarnation, .. }: Confirmation) {
         world.pair.count("nodes fenced");
         let lives = world.hosts[host_of(&node)].process.as_ref().is_some_and(|it| Some(it.incarnation) == incarnation);
@@ -105,7 +107,7 @@ impl Process {
     }
 }
 
-/// The switch is reached by a call of that start of that host's daemon.
+/// Executes a fence agent call from incarnation `start` of the daemon on `host`.
 pub(crate) fn switch(world: &mut World, host: HostId, start: u64, call: &Call) {
     let victim = host_of(call.target.as_deref().expect("the switch has its list"));
     let is_broken = world.is_troubled && world.rng.below(3) == 0;

@@ -1,4 +1,4 @@
-//! One start of the daemon: the product's controller, and what the shell around it would do.
+//! One incarnation of a daemon: the production controller, with a simulated I/O layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use super::world::{Happening, HostId, Mend, NAMES, Shot, World, host_of};
 use crate::profile::{MILLISECOND, SECOND};
 
 const TICK: u64 = 50 * MILLISECOND;
-/// After how long an entry that is not followed yet is proposed again.
+/// The interval after which an entry that has not been applied yet is proposed again.
 const INSIST: u64 = 400 * MILLISECOND;
 
-/// What reaches a process.
+/// An input to a daemon process.
 #[derive(Debug)]
 pub(crate) enum Input {
     Letter {
@@ -33,33 +33,33 @@ pub(crate) enum Input {
     Shot(Shot),
     Fencing(machine::Event),
     Marked(Option<Mark>),
-    /// From an agent, or from the replica.
+    /// An event from an agent or from the replica.
     Event(Event<'static>),
-    /// To the replica.
+    /// A request for the replica.
     Errand(Errand),
-    /// An operator has typed something.
+    /// A configuration change from an operator.
     Typed(Entry),
     Force,
     Tick,
     Wake,
 }
 
-/// What members say to each other on the control network.
+/// A message between members on the control network.
 #[derive(Clone, Debug)]
 pub(crate) enum Letter {
     Raft(Message),
-    /// A pair shows that it is there, whether raft runs or not.
+    /// The heartbeat of a two-node cluster, sent whether or not Raft is running.
     Hello(Incarnation),
-    /// To the leader; `by` is set on what only that leader may write.
+    /// A proposal to the leader. `by` is set if only that leader may write the entry.
     Propose {
         entry: Entry,
         by: Option<LeaderId>,
     },
-    /// From controller to controller.
+    /// An event from one controller to another.
     Event(Event<'static>),
-    /// What is under way there?
+    /// Asks a member which operations it has in flight.
     Inquiry,
-    /// It goes over the connection that has asked, so no later daemon gets it.
+    /// A reply. It uses the requester's connection, so only that incarnation receives it.
     Answer(Incarnation, Event<'static>),
 }
 
@@ -69,40 +69,41 @@ pub(crate) struct Process {
     pub(crate) raft: Raft,
     pub(crate) state: Arc<ClusterState>,
     applied: usize,
-    /// How much was applied before this start: the controller does not hear of that.
+    /// The number of entries committed before this start. They are replayed without notifying the controller.
     replayed: usize,
-    /// Until when the log is not followed.
+    /// The time until which the process does not apply the log.
     pub(crate) stalled_until: u64,
     pub(crate) controller: Controller,
-    /// The controller has heard something since it has looked around.
+    /// True if the controller has received an event since its last `Look`, and needs another pass.
     is_stirred: bool,
     pub(crate) has_quorum: bool,
-    /// This process has started the address. One that an earlier process has left is not prolonged.
+    /// The virtual IP, if this process started it. An address left by an earlier process is not renewed.
     pub(crate) address: Option<Loan>,
     pub(crate) contacts: BTreeMap<HostId, Contact>,
     pub(crate) reign: Option<LeaderId>,
     reigns: u64,
-    /// The end of the log when the reign began.
+    /// The log's length when this leader term began.
     inherited: usize,
-    /// Of two voters without a third.
+    /// The two-node failover state machine, if there is no third vote.
     pub(crate) pair: Option<Pair>,
     /// Whether raft is stopped.
     pub(crate) is_out: bool,
-    /// As committed.
+    /// The committed voter set.
     pub(crate) voters: BTreeSet<String>,
-    /// When the peer was last heard, and whether its silence was told.
+    /// The time of the last message from the peer, and whether its loss has been reported.
     pub(crate) peer_heard: (Instant, bool),
     pub(crate) shot_at: Option<Instant>,
-    /// Own grants by index, until they are applied.
+    /// The resources of this leader's grant entries that are not applied yet, by log index.
     open: BTreeMap<usize, String>,
-    /// Entries that are not followed yet, each with when it is proposed next and the end of the log before it.
+    /// Entries to propose until they are applied, each with its next proposal time and the log's length before the
+    /// first one.
     insisted: Vec<(Entry, u64, usize)>,
-    /// Rounds that wait until enough is applied.
+    /// Confirmed leadership checks, each with the log index that must be applied before it completes.
     rounds: Vec<(u64, usize)>,
     pub(crate) power: Power,
-    /// Who waits for the answer to a renewal.
+    /// The incarnation that is waiting for a lease renewal reply, by node.
     renewing: BTreeMap<String, Incarnation>,
-    /// The clock as read for what is being handled.
+    /// The clock reading for the input that is being handled.
     pub(crate) clock: Instant,
     pub(crate) renewed_at: Instant,
     wake_at: Option<u64>,
@@ -189,7 +190,7 @@ impl Process {
         world.go_on_starting(self.host);
     }
 
-    /// A member whose store is doubtful begins anew once it has no vote any more.
+    /// On the leader, wipes a member with an untrusted store once it has lost its vote.
     fn replace_member(&mut self, world: &mut World) {
         let has_no_vote = |host: &mut HostId| !self.voters.contains(NAMES[*host]);
         if self.reign.is_some()
@@ -211,11 +212,13 @@ impl Process {
                 self.raft.receive(from, message, self.clock.as_nanos(), &mut out);
                 self.send_raft(world, out);
             }
-            // A leader's way to its own log is in its memory: what is not written when it dies, its next start does not write.
+            // A leader's own proposals are queued in memory, so its next incarnation does not write those left at its
+            // death.
             Letter::Propose { by, .. }
                 if by.is_some() && by == self.reign && from == self.host && start != self.incarnation => {}
             Letter::Propose { entry, by } => match self.raft.leader {
-                // Nobody should forward what rests on a clock; the log has to see to it that this does no harm.
+                // Entries that depend on the leader's clock should not be forwarded. Forward them anyway, to test that
+                // the log makes this harmless.
                 Some(leader) if leader != self.host && world.rng.coin() => {
                     self.send(world, leader, Letter::Propose { entry, by }, 0)
                 }
@@ -251,7 +254,7 @@ impl Process {
         out.into_iter().for_each(|(to, message)| self.send(world, to, Letter::Raft(message), 0));
     }
 
-    /// Writes an entry if this process leads.
+    /// Appends an entry to the log if this process is the leader.
     pub(crate) fn write(&mut self, world: &mut World, entry: Entry, by: Option<LeaderId>) {
         let mut out = Vec::new();
         let resource = if let Entry::Grant { resource, .. } = &entry { Some(resource.clone()) } else { None };
@@ -287,7 +290,7 @@ impl Process {
         }
     }
 
-    /// Follows the log, and tells the machines what has changed.
+    /// Applies committed entries, and notifies the state machines of changes.
     fn follow_raft(&mut self, world: &mut World) {
         world.on_committed(&self.raft);
         while self.applied < self.replayed {
@@ -370,7 +373,7 @@ impl Process {
             Action::Insist(entry) => self.insist(world, *entry),
             Action::Propose(entry) => self.propose(world, *entry),
             Action::Grant { resource, entry } => {
-                // Between asking and writing some time may go by, and the lead with it.
+                // The write may be delayed, and leadership may change meanwhile.
                 let (entry, delay) = (Entry::Grant { resource, entry }, world.detour(5, 3 * SECOND));
                 self.send(world, self.host, Letter::Propose { entry, by: self.reign }, delay);
             }
@@ -406,7 +409,7 @@ impl Process {
         }
     }
 
-    /// Comes back when a machine wants it.
+    /// Schedules a wake-up for the earliest deadline of the state machines.
     fn plan_wake(&mut self, world: &mut World) {
         let pair = self.pair.as_ref().and_then(Pair::next_deadline);
         let deadline = pair

@@ -1,9 +1,10 @@
-//! The model log: a small and right raft with every liberty that a right one has.
+//! The model log: a small, correct Raft that uses every freedom the protocol allows.
 //!
-//! Proposals commit late, never, or after their leader is gone; followers lag; a process that led and restarts leads at once in the same
-//! term, as openraft's does. What it appends is durable at once: a slow store is a node that answers late.
+//! Proposals may commit late, never, or after their leader is gone, and followers may lag. A leader that restarts leads
+//! again immediately in the same term, as in openraft. Appends are durable immediately; a slow store appears as a node
+//! that replies late.
 //!
-//! Not here: snapshots and joint changes. A change of the voters is one voter at a time.
+//! It has no snapshots or joint consensus. The voter set changes by one voter at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use crate::rng::Rng;
 const HEARTBEAT: u64 = 50 * MILLISECOND;
 const ELECTION_MIN: u64 = 150 * MILLISECOND;
 const ELECTION_MAX: u64 = 300 * MILLISECOND;
-/// Entries in one message.
+/// The maximum number of entries in one message.
 const ENTRIES_MAX: usize = 64;
 
 /// An entry with the leader that wrote it.
@@ -30,29 +31,29 @@ pub(crate) struct Slot {
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Payload {
-    /// What a leader begins with.
+    /// The empty entry that starts a leader's term.
     Blank,
     Voters(BTreeSet<HostId>),
     Command(Entry),
 }
 
-/// What survives the process.
+/// A member's persistent Raft state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     pub(crate) term: u64,
     pub(crate) vote: Option<HostId>,
-    /// Whether it led in this term.
+    /// True if this member was the leader in `term`.
     pub(crate) has_led: bool,
     pub(crate) log: Vec<Rc<Slot>>,
     pub(crate) committed: usize,
-    /// Every start of its daemon: a store that was taken from a copy lacks some.
+    /// Every incarnation of this member's daemon. A store restored from a copy lacks some.
     pub(crate) starts: Vec<Incarnation>,
-    /// Which history of the voter set this is.
+    /// The voter-set epoch of this store.
     pub(crate) charter: Charter,
 }
 
 impl Store {
-    /// Makes this member the only voter of a new history. It keeps everything that the old one committed.
+    /// Makes this member the only voter of a new voter-set epoch, keeping all committed entries.
     pub(crate) fn rewrite(&mut self, me: HostId, charter: Charter) {
         let by = LeaderId { term: self.term + 1, member: me as u64 };
         self.log.push(Rc::new(Slot { by, payload: Payload::Voters(BTreeSet::from([me])) }));
@@ -74,14 +75,14 @@ pub(crate) struct Raft {
     members: usize,
     pub(crate) store: Store,
     pub(crate) committed: usize,
-    /// Who leads, as far as this one knows.
+    /// The leader, as far as this member knows.
     pub(crate) leader: Option<HostId>,
     role: Role,
     heard_at: u64,
-    /// When a leader was heard that hears this one.
+    /// The time of the last append from a leader that also receives this member's replies.
     led_at: Option<u64>,
     patience: u64,
-    /// Rounds that a majority has confirmed, each with the index that must be applied before it is answered.
+    /// Leadership checks that a majority has confirmed, each with the index that must be applied before it completes.
     pub(crate) confirmed: Vec<(u64, usize)>,
 }
 
@@ -97,7 +98,7 @@ struct Lead {
     peers: BTreeMap<HostId, Progress>,
     beat: u64,
     sent_at: u64,
-    /// Round, the beat that confirms it, and the index to be applied.
+    /// Pending leadership checks: the check's number, the heartbeat that confirms it, and the index to apply first.
     reads: Vec<(u64, u64, usize)>,
 }
 
@@ -140,7 +141,7 @@ impl Raft {
         matches!(self.role, Role::Leader(_)).then_some(LeaderId { term: self.store.term, member: self.me as u64 })
     }
 
-    /// Removes a member whose store is doubtful; takes one in that has followed the log. One change at a time.
+    /// Removes a voter with an untrusted store, or adds a member that has caught up. Makes one change at a time.
     pub(crate) fn tend_voters(&mut self, doubtful: Option<HostId>, now: u64, out: &mut Outbox) {
         let mut voters = self.voters();
         let Role::Leader(lead) = &self.role else { return };
@@ -155,7 +156,8 @@ impl Raft {
         }
     }
 
-    /// When this member has heard a leader, or as leader a majority, unless that is too long ago.
+    /// Returns the time of the last contact with a leader or, on the leader, with a majority. Returns `None` if that is
+    /// too long ago.
     pub(crate) fn majority_heard(&self, now: u64) -> Option<u64> {
         let heard = match &self.role {
             Role::Leader(lead) => {
@@ -169,7 +171,7 @@ impl Raft {
         heard.filter(|at| is_recent(*at, now))
     }
 
-    /// Writes an entry as leader; its index.
+    /// Appends an entry and returns its index, or `None` if this member is not the leader.
     pub(crate) fn propose(&mut self, payload: Payload, now: u64, out: &mut Outbox) -> Option<usize> {
         let by = self.leader_id()?;
         self.store.log.push(Rc::new(Slot { by, payload }));
@@ -179,7 +181,7 @@ impl Raft {
         Some(index)
     }
 
-    /// Asks a majority, beginning now, whether this is still the leader.
+    /// Starts a check with a majority that this member is still the leader.
     pub(crate) fn confirm(&mut self, round: u64, now: u64, out: &mut Outbox) {
         let term = self.store.term;
         let first = self.store.log.iter().position(|slot| slot.by.term == term).map_or(usize::MAX, |index| index + 1);
@@ -227,7 +229,8 @@ impl Raft {
                 }
                 let (beat, matched) = match term == self.store.term {
                     true => (beat, self.append(from, previous, entries, committed, now)),
-                    // The sender may lead again by now, and must not take this for an answer to something later.
+                    // The sender may be the leader again by now, and must not mistake this for a reply to a later
+                    // heartbeat.
                     false => (0, Err(0)),
                 };
                 out.push((from, Message::Appended { term: self.store.term, beat, matched }));
@@ -321,7 +324,8 @@ impl Raft {
     fn become_leader(&mut self, now: u64) {
         let next = self.store.log.len();
         let peers = self.others().map(|host| (host, Progress { next, ..Progress::default() })).collect();
-        // Who leads again in the same term must not take an answer to its former self for one to a later beat.
+        // Start `beat` at the current time, so that a leader restarted in the same term cannot mistake old replies for
+        // new ones.
         self.role = Role::Leader(Lead { peers, beat: now, sent_at: 0, reads: Vec::new() });
         (self.store.has_led, self.leader, self.heard_at) = (true, Some(self.me), now);
     }
@@ -354,7 +358,7 @@ impl Raft {
         out.push((to, Message::Append { term, beat, previous, entries, committed, is_unheard }));
     }
 
-    /// Commits what a majority has, if this term wrote the last of it.
+    /// Commits up to the highest entry that a majority has, if that entry is from the current term.
     fn advance(&mut self) {
         let voters = self.voters();
         let Role::Leader(lead) = &self.role else { return };

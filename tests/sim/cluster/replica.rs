@@ -1,4 +1,5 @@
-//! Between a daemon's controller and its replica: two threads with a queue each way, so either may act on old news.
+//! Connects a daemon's controller to its replica. They model two threads with a queue in each direction, so either may
+//! act on stale information.
 
 use std::collections::BTreeMap;
 
@@ -24,28 +25,29 @@ pub(crate) struct Errand {
     pub(crate) order: Order,
 }
 
-/// What follows the answer to a command.
+/// The step that follows the replica's reply to a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Then {
     Done(Option<Ticket>),
-    /// The resource's thread ends first.
+    /// Stop the resource's thread, then report completion.
     End(Option<Ticket>),
-    /// The manager is asked to make it true.
+    /// Ask the cluster manager for the forced grant.
     Force,
 }
 
 /// What one daemon knows of its replica.
 #[derive(Debug, Default)]
 pub(crate) struct Replica {
-    /// The start that waits for the disks.
+    /// The start operation that is waiting for the disks to attach.
     starting: Option<Ticket>,
     commands: BTreeMap<CommandId, Then>,
     told: Option<TenureFacts>,
-    /// The last one that the replica has heard.
+    /// The last permit that the replica received.
     pub(crate) permit: Option<Permit>,
-    /// The grant that it holds and the last one that it knows: as it has heard, and as it had before its connection began.
+    /// The epochs of the replica's own grant and of the latest known grant: first as last received, then as of before
+    /// the current connection.
     pub(crate) epochs: [(Option<u64>, u64); 2],
-    /// When the last message arrives that is on its way there, and back.
+    /// The arrival time of the last queued message in each direction: to the controller, and to the replica.
     arrivals: [u64; 2],
 }
 
@@ -117,7 +119,7 @@ impl World {
         self.hosts[host].replica.commands.extend(id.map(|id| (id, then)));
     }
 
-    /// Disks are attached as soon as nothing of an earlier process is on its way to them; then the peer is looked for.
+    /// Continues a start: attaches the disks once no I/O of an earlier process is in flight, then connects to the peer.
     pub(crate) fn go_on_starting(&mut self, host: HostId) {
         let Some(ticket) = self.hosts[host].replica.starting else { return };
         let mut volumes = 0..self.pair.volumes();
@@ -137,7 +139,7 @@ impl World {
         }
     }
 
-    /// What the replicas have said in their last pass, and how they are after it.
+    /// Forwards the replicas' latest actions and state changes to their controllers.
     pub(crate) fn hear_replicas(&mut self) {
         if std::mem::replace(&mut self.heard, self.pair.events) == self.pair.events {
             return;

@@ -1,4 +1,4 @@
-//! One world from its beginning to peace, and many of them.
+//! Runs cluster simulations from startup through faults to recovery, for one seed or many.
 
 use super::faults::{self, Profile};
 use super::world::World;
@@ -7,13 +7,13 @@ use crate::runner::{Outcome, describe, guarded, processor_seconds, run_each, set
 
 const SEEDS: u64 = if cfg!(debug_assertions) { 10 } else { 1500 };
 
-/// How long it may take until all is well: some time-outs of agents, one after the other.
+/// The time limit for recovery. It allows for several consecutive agent timeouts.
 const HEALING_MAX: u64 = 150 * SECOND;
 
-/// For how long it has to stay so: longer than anything is on its way.
+/// How long the cluster must stay healthy. It is longer than any message delay.
 const CALM: u64 = 5 * SECOND;
 
-/// With the faults that the environment names, if it does.
+/// Runs one simulation. `SHIMAI_GRANTS_FAULTS`, if set, replaces the profile's faults.
 pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
     let words = std::env::var("SHIMAI_GRANTS_FAULTS");
     let mut world = World::new(words.iter().fold(profile, |profile, words| profile.with_faults(words)), verbose);
@@ -51,7 +51,7 @@ fn come_to_rest(world: &mut World, calm: u64) {
     }
 }
 
-/// Prints the timeline of a world; whether it fails.
+/// Runs a simulation and prints its timeline. Returns true if it fails.
 fn show(profile: &Profile) -> bool {
     let outcome = run(profile.clone(), true);
     outcome.timeline.iter().for_each(|line| println!("{line}"));
@@ -59,7 +59,7 @@ fn show(profile: &Profile) -> bool {
     outcome.failure.is_some()
 }
 
-/// As few faults, for as short a time, as still break a law.
+/// Shrinks a failing profile to fewer faults and a shorter time that still violate an invariant.
 fn shrink(mut profile: Profile) -> Profile {
     let failing = |profile: Profile| run(profile.clone(), false).failure.map(|_| profile);
     for (fault, _) in profile.faults.clone() {
@@ -75,7 +75,7 @@ fn shrink(mut profile: Profile) -> Profile {
     profile
 }
 
-/// As many worlds as the environment says. What `matters` there happens in every tenth at least.
+/// Runs as many seeds as the environment requests. The counter `matters` must reach one per ten runs.
 fn try_many(test: &str, draw: fn(u64) -> Profile, matters: &str) {
     if let Some(seed) = setting("SHIMAI_GRANTS_SEED") {
         return assert!(!show(&draw(seed)), "seed {seed} breaks a law");
@@ -90,7 +90,7 @@ fn try_many(test: &str, draw: fn(u64) -> Profile, matters: &str) {
             "that is shrunk; to see it whole: SHIMAI_GRANTS_SEED={seed} cargo test --release --test sim {test} -- --nocapture"
         );
     }
-    // A few worlds may be quiet ones.
+    // With few seeds, all runs may be uneventful.
     let is_busy = totals.count("requests answered") > seeds * 50 && totals.count(matters) * 10 >= seeds;
     assert!(seeds < 50 || is_busy, "nothing happens in {seeds} worlds");
 }
@@ -100,7 +100,7 @@ fn no_law_is_broken_with_an_arbiter() {
     try_many("with_an_arbiter", Profile::draw, "resyncs");
 }
 
-/// Most of what was ever wrong between the manager and the replicas has needed these.
+/// Most bugs between the manager and the replicas have needed these faults to appear.
 #[test]
 fn no_law_is_broken_by_disks_that_come_and_go() {
     try_many("come_and_go", Profile::bad_disks, "resyncs");

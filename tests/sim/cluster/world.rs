@@ -1,7 +1,8 @@
-//! The world: one queue of happenings in true time, hosts with clocks of their own, and the network between members, which carries the
-//! log, renewals and proposals, and loses what it cannot deliver. Replicas, their disks and their links are a `pair` that runs in step.
+//! The state of a cluster simulation: one event queue in true time, hosts with their own clocks, and the control
+//! network. That network carries the log, renewals and proposals, and drops what it cannot deliver. The replicas, disks
+//! and replication links are in `pair`, which runs in lockstep.
 //!
-//! Not here: what a process does (`process`, `replica`), what may go wrong when (`faults`).
+//! A daemon's behaviour is in `process` and `replica`, and fault injection in `faults`.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -25,11 +26,11 @@ use crate::clock::Clock;
 use crate::profile::{MILLISECOND, SECOND};
 use crate::rng::{Rng, mix};
 
-/// A place in `NAMES`.
+/// An index into `NAMES`.
 pub(crate) type HostId = usize;
-/// The last one is the arbiter, if there are three.
+/// The host names. With three members, the last is the arbiter.
 pub(crate) const NAMES: [&str; 3] = ["alice", "bob", "carol"];
-/// Hosts with a replica.
+/// The number of hosts with a replica.
 pub(crate) const DATA: usize = 2;
 
 pub(crate) fn host_of(node: &str) -> HostId {
@@ -38,7 +39,7 @@ pub(crate) fn host_of(node: &str) -> HostId {
 
 #[derive(Debug)]
 pub(crate) enum Happening {
-    /// For one start of a host's daemon, or for whichever runs then.
+    /// An input for incarnation `start` of a host's daemon, or for any incarnation if `start` is `None`.
     Input {
         host: HostId,
         start: Option<u64>,
@@ -55,31 +56,31 @@ pub(crate) enum Happening {
         start: u64,
         call: Box<Call>,
     },
-    /// A mark reaches the shared disk, be its writer dead by now.
+    /// A write of a mark reaches the quorum disk, even if its writer has died.
     Mark {
         host: HostId,
         start: u64,
         mark: Mark,
     },
-    /// The other one's is read after it.
+    /// A host reads the other host's mark, after writing its own.
     Look {
         host: HostId,
         start: u64,
     },
 }
 
-/// What one of two voters has asked a power switch for.
+/// A fence request from one node of a two-node cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shot {
     pub(crate) by: HostId,
     pub(crate) incarnation: Incarnation,
     pub(crate) request: u64,
     pub(crate) victim: HostId,
-    /// Whether the switch will say for sure that the victim was off.
+    /// True if the switch will confirm that the victim is off.
     pub(crate) is_confirmed: bool,
 }
 
-/// The end of something that went wrong.
+/// A scheduled repair or follow-up of a fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Mend {
     Control {
@@ -92,10 +93,10 @@ pub(crate) enum Mend {
     Resume(HostId),
     Start(HostId),
     Unstandby,
-    /// A power switch does what it was told to by one of two voters.
+    /// The power switch executes a two-node fence request.
     Shot(Shot),
 
-    /// A member that missed a new charter forgets the old one, and begins to follow.
+    /// A member with an obsolete or untrusted store wipes it and rejoins as a follower.
     Wipe {
         host: HostId,
         charter: Charter,
@@ -107,34 +108,34 @@ pub(crate) enum Mend {
 pub(crate) struct Host {
     pub(crate) process: Option<Box<Process>>,
     pub(crate) replica: Replica,
-    /// What reaches a process that stands still.
+    /// The inputs queued while the process is paused, or `None` if it is running.
     backlog: Option<Vec<Input>>,
     pub(crate) store: Store,
-    /// As it was when the daemon started last.
+    /// A copy of the store from the daemon's last start, for the rollback fault.
     pub(crate) copy: Store,
     pub(crate) starts: u64,
     pub(crate) began: Vec<Incarnation>,
-    /// Until when its switch is off.
+    /// The time until which the host's power is off.
     pub(crate) off_until: u64,
-    /// Whether an agent was called since the power came.
+    /// True if an agent has been called since power-on.
     pub(crate) is_touched: bool,
-    /// Its block of the shared disk, and when the last write lands there.
+    /// The host's mark on the quorum disk, and the completion time of its last write.
     mark: (Option<Mark>, u64),
-    /// Until when the kernel keeps the address.
+    /// The time until which the kernel keeps the virtual IP.
     pub(crate) address_until: u64,
-    /// The clock stood still: until then nothing is promised that rests on it.
+    /// The time until which clock-based guarantees are waived, because the clock was frozen.
     unreliable_until: u64,
 }
 
 pub(crate) struct World {
     pub(crate) now: u64,
-    /// Grows with every happening: a time without ties.
+    /// A logical time that grows with every event, and so has no ties.
     pub(crate) order: u64,
     queue: BTreeMap<(u64, u64), Happening>,
     queued: u64,
     pub(crate) hosts: Vec<Host>,
     pub(crate) pair: crate::world::World,
-    /// How many events the replicas had handled when they were last listened to.
+    /// The replicas' event count when their output was last collected.
     pub(crate) heard: u64,
     arbiter_clock: Clock,
     pub(crate) control_cut: [[bool; 3]; 3],
@@ -144,13 +145,13 @@ pub(crate) struct World {
     pub(crate) laws: Laws,
     pub(crate) history: History,
     pub(crate) wishes: Wishes,
-    /// Whose store of the log is not to be trusted, until it is replaced.
+    /// The member whose cluster store is untrusted, until that is replaced.
     pub(crate) doubtful: Option<HostId>,
-    /// Whether a store was taken from a copy: once is what a majority survives.
+    /// True once a store has been restored from a copy. A majority survives only one such fault.
     pub(crate) has_rolled_back: bool,
-    /// Whether things go wrong.
+    /// True while faults are injected.
     pub(crate) is_troubled: bool,
-    /// Whether clients begin nothing new.
+    /// True once clients stop sending new requests.
     pub(crate) is_over: bool,
     /// By host: until when the operator waits for the outcome of a `primary --force`.
     pub(crate) forcing_until: [u64; DATA],
@@ -184,7 +185,7 @@ impl World {
             is_over: false,
             forcing_until: [0; DATA],
         };
-        // A resync that has no room for what it discards waits for an operator.
+        // Give undo snapshots unlimited space, because a resync without it would wait for an operator.
         world.pair.nodes.iter_mut().for_each(|node| node.stores.room = None);
         (0..members).for_each(|host| world.start(host));
         world.schedule(0, Happening::Visit);
@@ -192,7 +193,7 @@ impl World {
         world
     }
 
-    /// Everything for so long, or until a law is broken.
+    /// Runs the simulation for `duration`, or until an invariant is violated.
     pub(crate) fn run(&mut self, duration: u64) {
         let end = self.now + duration;
         while self.pair.failure.is_none() {
@@ -238,7 +239,7 @@ impl World {
         self.queue.insert((at.max(self.now), self.queued), happening);
     }
 
-    /// To the daemon that runs there now.
+    /// Sends an input to the daemon incarnation that currently runs on `host`.
     pub(crate) fn send_input(&mut self, host: HostId, delay: u64, input: Input) {
         self.schedule(
             self.now + delay,
@@ -246,7 +247,7 @@ impl World {
         );
     }
 
-    /// In troubled times one of so many takes a long way.
+    /// Returns an extra delay of up to `longest` for one in `one_of` calls while faults are injected, and otherwise 0.
     pub(crate) fn detour(&mut self, one_of: u64, longest: u64) -> u64 {
         if self.is_troubled && self.rng.below(one_of) == 0 { self.rng.spread(longest / 400, longest) } else { 0 }
     }
@@ -290,7 +291,7 @@ impl World {
         Moment(1_800_000_000 + self.now / SECOND)
     }
 
-    /// The store there is no part of this history any more; an operator has it replaced.
+    /// Marks a host's store as untrusted, so that it will be replaced.
     pub(crate) fn doubt(&mut self, host: HostId) {
         if self.doubtful.is_none() {
             self.tell(|| format!("{}'s store has forgotten something", NAMES[host]));
@@ -315,7 +316,7 @@ impl World {
         self.send_input(host, 0, Input::Tick);
     }
 
-    /// Ends a process; what it has handed to the kernel goes on unless power is lost.
+    /// Kills a daemon. I/O already submitted to the kernel continues unless power is lost.
     pub(crate) fn kill(&mut self, host: HostId, is_power_lost: bool) {
         let Some(process) = self.hosts[host].process.take() else { return };
         self.tell(|| format!("{}: the daemon is gone", NAMES[host]));
@@ -332,7 +333,7 @@ impl World {
         }
     }
 
-    /// A process stands still, with its clock or without.
+    /// Pauses a daemon, and optionally freezes its clock.
     pub(crate) fn pause(&mut self, host: HostId, is_clock_still: bool) {
         if self.hosts[host].process.is_none() || self.is_paused(host) {
             return;
@@ -382,14 +383,16 @@ impl World {
 
     // The shared disk.
 
-    /// A lock keeps the writes of one host in their order, also those of a daemon that was killed.
+    /// Writes a host's mark to the quorum disk. A lock keeps one host's writes in order, including those of a killed
+    /// daemon.
     pub(crate) fn put_mark(&mut self, host: HostId, mark: Mark) {
         let at = self.hosts[host].mark.1.max(self.now) + self.shared_latency();
         self.hosts[host].mark.1 = at;
         self.schedule(at, Happening::Mark { host, start: self.hosts[host].starts, mark });
     }
 
-    /// Often longer than one node spares the other, so that both claim at once.
+    /// Returns a quorum disk latency. It often exceeds the delay that one node grants the other, so that both claim at
+    /// once.
     fn shared_latency(&mut self) -> u64 {
         let slowest = if self.rng.below(4) == 0 { 3 * SECOND / 2 } else { 10 * MILLISECOND };
         self.rng.within(MILLISECOND / 10, slowest)
