@@ -1,7 +1,9 @@
-//! The checker's own test: planted bugs must be found within their budgets, by a world that holds every law without them.
+//! Tests the simulator itself: each mutant (a deliberate bug) must be found within its seed budget, by a run that
+//! passes without it.
 //!
-//! `cargo test --release --features mutants --test sim every_planted_bug_is_found -- --nocapture`; with
-//! `SHIMAI_SIM_MUTANT=n` one of them only. Each runs in a process of its own, because the bug is read once.
+//! Run `cargo test --release --features mutants --test sim every_planted_bug_is_found -- --nocapture`;
+//! `SHIMAI_SIM_MUTANT=n` selects one mutant. Each runs in its own process, because the mutant's number is read only
+//! once.
 
 use std::process::Command;
 
@@ -11,7 +13,7 @@ use crate::cluster::{self, faults::Profile as Cluster};
 use crate::profile::{DiskManner, FIRST_AMONG_OURS, Fault, MILLISECOND, Profile, SECOND};
 use crate::runner::{Outcome, run, run_each, setting};
 
-/// Number, planted bug, seeds within which it is found, and in what kind of worlds.
+/// A mutant: its number, its description, its seed budget and the profile generator that finds it.
 type Planted<World> = (u32, &'static str, u64, fn(u64) -> World);
 
 const PLANTED: &[Planted<Profile>] = &[
@@ -54,7 +56,7 @@ const PLANTED: &[Planted<Profile>] = &[
     (39, "a Primary without a disk refuses the generation that was begun for it", 2000, disk_and_link_lost),
 ];
 
-/// The same for the manager, and for what the replica does under it.
+/// The mutants of the cluster manager, and of the replica under it.
 const MANAGED: &[Planted<Cluster>] = &[
     (21, "a Primary goes on alone without asking anybody", 200, Cluster::draw),
     (22, "promotion before the predecessor's lease has ended", 200, takeovers),
@@ -96,12 +98,12 @@ fn with(seed: u64, faults: &str) -> Cluster {
     Cluster::draw(seed).with_faults(faults)
 }
 
-/// Members are without the log for longer than a lease, while the replicas see each other.
+/// A profile in which members lose the control network for longer than a lease, while replication continues.
 fn takeovers(seed: u64) -> Cluster {
     Cluster { duration: 5 * SECOND, fences: false, ..with(seed, "Exclude:2000") }
 }
 
-/// Plans have lost nodes fenced.
+/// A profile in which plans fence lost nodes.
 fn fenced(seed: u64) -> Cluster {
     Cluster { fences: true, lies: false, duration: 4 * SECOND, ..with(seed, "Isolate:1000") }
 }
@@ -116,7 +118,7 @@ fn claims(seed: u64) -> Cluster {
     Cluster::with_disk(seed).with_faults("Isolate:2000,Pause:1500,CutControl:2000")
 }
 
-/// Crash right after losing the peer, again and again.
+/// A profile in which nodes repeatedly crash just after losing their peer.
 pub(crate) fn crash_after_loss(seed: u64) -> Profile {
     let mut profile = Profile::draw(seed);
     profile.faults.clear();
@@ -147,7 +149,7 @@ fn disk_and_link_lost(seed: u64) -> Profile {
     profile
 }
 
-/// They stay attached, whatever they lose.
+/// A profile with checkpoints, in which failing disks stay attached.
 fn checkpoints_on_bad_disks(seed: u64) -> Profile {
     let mut profile = with_checkpoints(seed);
     profile.faults = [(Fault::DiskError, 100 * MILLISECOND)].into();
@@ -159,12 +161,12 @@ fn with_checkpoints(seed: u64) -> Profile {
     (FIRST_AMONG_OURS + (seed << 16)..).map(Profile::of).find(|it| it.makes_checkpoints).expect("there are such")
 }
 
-/// The first world from this seed on that is of some kind.
+/// Returns the first profile derived from `seed` that satisfies `is_such`.
 fn first_such(seed: u64, is_such: fn(&Profile) -> bool) -> Profile {
     (seed << 16..).map(Profile::draw).find(is_such).expect("there are worlds of every kind")
 }
 
-/// Writes are answered while they wait for a slow disk at the peer, and that is promoted.
+/// A profile in which acknowledged writes queue at the peer's slow disk while the peer is promoted.
 fn queued_at_peer(seed: u64) -> Profile {
     let mut profile = first_such(seed, |it| it.is_asynchronous() && it.load.sweep == 0);
     profile.faults = [(Fault::Kill, SECOND), (Fault::Cut, SECOND), (Fault::Reckless, 100 * MILLISECOND)].into();
@@ -174,7 +176,7 @@ fn queued_at_peer(seed: u64) -> Profile {
     profile
 }
 
-/// Connections are ended while much is on its way.
+/// A profile in which connections close with much data in transit.
 fn hanging_up(seed: u64) -> Profile {
     let mut profile = first_such(seed, |it| it.wire.latency_min > 2 * MILLISECOND && it.load.sweep == 0);
     profile.faults = [(Fault::OneSocket, SECOND)].into();
@@ -182,7 +184,7 @@ fn hanging_up(seed: u64) -> Profile {
     profile
 }
 
-/// Resyncs of a few blocks, whose ends take long and are cut off.
+/// A profile with resyncs of a few blocks, which are slow to finish and get interrupted.
 fn short_resyncs(seed: u64) -> Profile {
     let mut profile = first_such(seed, |it| it.born_in_sync && it.load.sweep == 0 && it.handlers.is_empty());
     profile.faults = [(Fault::Cut, 500 * MILLISECOND)].into();
@@ -191,7 +193,8 @@ fn short_resyncs(seed: u64) -> Profile {
     profile
 }
 
-/// Both write a little alone, and later elsewhere. Nobody crashes: then whole extents would be kept at once.
+/// A profile in which both nodes write a few blocks alone, and others later. There are no crashes, which would save
+/// whole extents at once.
 fn split_brains(seed: u64) -> Profile {
     let mut profile = first_such(seed, |it| it.born_in_sync && it.load.sweep == 0 && it.handlers.is_empty());
     profile.faults = [(Fault::Disconnect, 2 * SECOND), (Fault::Reckless, 300 * MILLISECOND)].into();
@@ -200,19 +203,19 @@ fn split_brains(seed: u64) -> Profile {
     profile
 }
 
-/// More extents are written than the activity log has slots.
+/// A profile that writes more extents than the activity log has slots.
 fn sweeping(seed: u64) -> Profile {
     first_such(seed, |it| it.load.sweep > 0)
 }
 
-/// The activity log is written all the time, and power fails.
+/// A profile with constant activity log writes and power failures.
 fn torn_logs(seed: u64) -> Profile {
     let mut profile = first_such(seed, |it| it.load.sweep > 0 && it.disks[0].latency_min > MILLISECOND / 2);
     profile.faults = [(Fault::SitePowerLoss, 2 * SECOND)].into();
     profile
 }
 
-/// The first seed that fails with the bug and the law that it breaks, as a process of its own finds them.
+/// Runs mutant `number` in a child process. Returns the first failing seed and the violated invariant.
 fn search(number: u32) -> Option<(u64, String)> {
     let mut command = Command::new(std::env::current_exe().expect("the test program"));
     command.args(["mutants::one_planted_bug", "--exact", "--nocapture"]).env("MUTANT", number.to_string());
@@ -221,7 +224,7 @@ fn search(number: u32) -> Option<(u64, String)> {
     Some((seed.parse().ok()?, law.to_owned()))
 }
 
-/// Prints a row for each; the numbers of those that were not found, or by a world that fails without them too.
+/// Prints a table row for each mutant. Returns those that were not found, or whose seed also fails without the mutant.
 fn missed<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) -> Vec<u32> {
     let only = setting("SHIMAI_SIM_MUTANT");
     let mut missed = Vec::new();

@@ -1,6 +1,7 @@
-//! Applications that speak NBD: what they ask is encoded, cut anywhere, and read by the server's machine; replies go the same way back.
+//! Passes application requests through NBD: each is encoded, split at random points and parsed by the server's state
+//! machine. Replies return the same way.
 //!
-//! A connection lasts as long as its process, or until its application makes a new one.
+//! A connection lasts until its process dies or its application reconnects.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +19,11 @@ pub(crate) struct Connection {
     volume: Volume,
     client: Client,
     session: Session,
-    /// By cookie: the slot of a command, and whether it is a read.
+    /// For each cookie, the command's slot and whether it is a read.
     slots: BTreeMap<u64, (u32, bool)>,
 }
 
-/// The only export, by its bytes.
+/// The only export, with its size in bytes.
 struct Volume(u64);
 
 impl Catalogue for Volume {
@@ -47,7 +48,7 @@ impl Catalogue for Volume {
     }
 }
 
-/// The same bytes in up to four pieces.
+/// Splits `bytes` into up to four random pieces.
 fn pieces(mut bytes: Bytes, rng: &mut Rng) -> Vec<Bytes> {
     let mut pieces: Vec<_> =
         (0..rng.below(4)).map(|_| bytes.split_to(rng.below(bytes.len() as u64) as usize)).collect();
@@ -95,7 +96,7 @@ impl Connection {
         events
     }
 
-    /// What arrives at the replica when the application asks for this.
+    /// Sends a request through the client and the server, and returns the request that reaches the replica.
     pub(crate) fn ask(&mut self, cookie: u64, kind: &RequestKind, rng: &mut Rng) -> RequestKind {
         let (client, mut out) = (&mut self.client, BytesMut::new());
         let (offset, bytes) = kind.range().map_or((0, 0), |range| (range.start.byte(), range.bytes() as u32));
@@ -115,7 +116,7 @@ impl Connection {
         request_kind(command.kind).expect("it is one for the replica")
     }
 
-    /// What arrives at the application when the replica answers so.
+    /// Sends the replica's result through the server and the client, and returns what the application receives.
     pub(crate) fn answer(
         &mut self,
         cookie: u64,

@@ -1,10 +1,10 @@
-//! Connections between the two hosts, as a pure model of byte streams; the world delivers what arrives.
+//! A pure model of the byte streams between the two hosts. The simulator delivers the data that arrives.
 //!
-//! A link has two ends. Bytes of an end wait in its queue, are taken by the transport while there is room (told by
-//! `Sent`), travel for a while in pieces of any size, and arrive in order unless the link is cut or the direction blocked.
-//! Each end learns of the link's death at a time of its own, or never.
+//! A link has two ends. An end's bytes wait in its queue until the transport has room to take them (reported by
+//! `Sent`). They then travel in pieces of any size, and arrive in order unless the link is cut or the direction is
+//! blocked. Each end notices a dead link at its own time, or never.
 //!
-//! Invariant: nothing arrives at an end that its process has not opened or has closed.
+//! Invariant: nothing arrives at an end before its process has opened it, or after the process has closed it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,8 @@ use shimai::wire::command::Command;
 
 use crate::rng::Rng;
 
-/// Every fifth piece is cut short. Larger ones are the bulk of a resync, whose receiver then copies it all: every fiftieth.
+/// The size above which only one piece in 50 is split, instead of one in five. Such pieces are resync data, which the
+/// receiver would have to copy.
 const BULK_BYTES: u64 = 32 << 10;
 
 /// One end of a link.
@@ -24,37 +25,37 @@ pub(crate) struct End {
     pub(crate) incarnation: u32,
     pub(crate) socket: SocketId,
     pub(crate) state: EndState,
-    /// Given by the machine, not yet taken.
+    /// Bytes that the state machine has sent and the transport has not taken yet.
     queue: VecDeque<Bytes>,
     /// Bytes taken since the socket was opened.
     pub(crate) taken: u64,
-    /// Under way to the other end, with the time of arrival.
+    /// The pieces in transit to the other end, each with its arrival time.
     pub(crate) wire: VecDeque<(u64, Bytes)>,
     wire_bytes: u64,
     last_arrival: u64,
     /// When the last piece was taken, unless it was cut short.
     segment_began: Option<u64>,
-    /// When it is next looked at what has arrived here.
+    /// The time of the next scheduled arrival check at this end.
     pub(crate) looks_at: Option<u64>,
-    /// Its process is about to hear what was taken.
+    /// True if a `Sent` event for this end is already scheduled.
     pub(crate) is_told_soon: bool,
     pub(crate) throttled: bool,
-    /// Nothing arrives here until that is taken back.
+    /// True while delivery to this end is held back.
     pub(crate) deaf: bool,
-    /// Bytes of packets that its process knows nothing of.
+    /// The bytes of injected packets, which the process did not send.
     pub(crate) slipped_in: u64,
-    /// The last byte is in the queue or on the wire; then the other end sees the end.
+    /// True once this end has closed. The other end sees the close after the remaining bytes.
     finishing: bool,
 }
 
-/// What the process that owns the end knows of it.
+/// The state of an end, as its process sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EndState {
-    /// The process has not heard of it yet.
+    /// The process has not been notified of the socket yet.
     Opening,
     /// In use.
     Open,
-    /// Closed by the process, or the process was told, or it died.
+    /// The process has closed the socket, been notified of its closure, or died.
     Gone,
 }
 
@@ -62,28 +63,28 @@ pub(crate) enum EndState {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) ends: [End; 2],
-    /// Nothing passes any more.
+    /// True once the link is permanently cut.
     pub(crate) cut: bool,
-    /// Nothing passes until then.
+    /// The time until which nothing is delivered.
     pub(crate) stalled_until: u64,
-    /// Which of the two streams it is, once an end has said so.
+    /// True for the meta stream and false for the data stream, once the first packet has identified it.
     is_meta: Option<bool>,
 }
 
-/// How the wire behaves.
+/// The latency, bandwidth and buffering of the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) struct Wire {
     pub(crate) latency_min: u64,
     pub(crate) latency_max: u64,
-    /// Bytes a millisecond.
+    /// The bandwidth in bytes per millisecond.
     pub(crate) bandwidth: u64,
-    /// Room for bytes that were taken and have not arrived.
+    /// The maximum number of bytes in transit.
     pub(crate) window: u64,
     /// Largest piece.
     pub(crate) piece_max: u64,
-    /// Pieces that are taken at one instant arrive as one, up to this size: several packets in one read.
+    /// Pieces taken at the same instant are merged up to this size, so that one read returns several packets.
     pub(crate) segment_max: u64,
-    /// Until a process hears that bytes were taken; of all that are taken meanwhile it hears at once.
+    /// The delay before a `Sent` event, which also covers all bytes taken in the meantime.
     pub(crate) taking: u64,
 }
 
@@ -97,12 +98,12 @@ pub(crate) struct Network {
     next: u64,
 }
 
-/// What is there for an end now.
+/// The result of an arrival check at one end.
 pub(crate) enum Arrived {
     Piece(Bytes),
     /// The other end has closed and everything before has arrived.
     End,
-    /// Not yet; look again then.
+    /// Nothing can be delivered yet; check again at this time.
     Wait(u64),
     Nothing,
 }
@@ -170,7 +171,8 @@ impl Network {
         end.queue.extend(parts.into_iter().flatten().filter(|bytes| !bytes.is_empty()));
     }
 
-    /// Lets the transport take what it has room for. If there was any: when the first piece on the wire arrives.
+    /// Moves as many queued bytes onto the wire as fit. If any moved, returns the arrival time of the first piece on
+    /// the wire.
     pub(crate) fn pump(&mut self, number: u64, side: usize, now: u64, rng: &mut Rng) -> Option<u64> {
         let link = self.links.get_mut(&number)?;
         let cut = link.cut;
@@ -178,7 +180,7 @@ impl Network {
         let before = end.taken;
         while let Some(bytes) = end.queue.front_mut() {
             let room = self.wire.window.saturating_sub(end.wire_bytes);
-            // Little room is not worth a packet: pieces would stay small for ever.
+            // Wait for more room, or the pieces would stay small forever.
             let worthwhile = (bytes.len() as u64).min(self.wire.piece_max).min(self.wire.window / 2);
             if room == 0 || room < worthwhile {
                 break;
@@ -208,7 +210,7 @@ impl Network {
         (end.taken > before).then(|| end.wire.front().map_or(now, |(arrival, _)| *arrival))
     }
 
-    /// What has arrived at an end.
+    /// Takes the next piece, or the close, that has arrived at an end.
     pub(crate) fn arrive(&mut self, number: u64, side: usize, now: u64) -> Arrived {
         let Some(link) = self.links.get_mut(&number) else { return Arrived::Nothing };
         let sender = link.ends[1 - side].node;
@@ -244,14 +246,14 @@ impl Network {
         sender.wire.front().map(|(arrival, _)| *arrival).or(sender.finishing.then_some(0))
     }
 
-    /// The process wants to hear nothing more; the other end is not told yet.
+    /// Stops delivery to this end, without notifying the other end yet.
     pub(crate) fn leave(&mut self, number: u64, side: usize) {
         if let Some(link) = self.links.get_mut(&number) {
             link.ends[side].state = EndState::Gone;
         }
     }
 
-    /// The process closes its end (or dies with its kernel alive). Returns whether the other end will see an orderly end.
+    /// Closes an end, because its process closed it or died. Unless `graceful`, queued bytes are dropped.
     pub(crate) fn close(&mut self, number: u64, side: usize, graceful: bool) {
         let Some(link) = self.links.get_mut(&number) else { return };
         let end = &mut link.ends[side];
@@ -273,7 +275,7 @@ impl Network {
         }
     }
 
-    /// Nothing passes any more; what was on the wire is lost.
+    /// Cuts a link permanently, and drops the data in transit.
     pub(crate) fn cut(&mut self, number: u64) {
         if let Some(link) = self.links.get_mut(&number) {
             link.cut = true;
@@ -310,7 +312,7 @@ mod tests {
         (network, link)
     }
 
-    /// What arrives at side 1 until nothing comes any more, and whether the end was seen.
+    /// Returns all bytes that arrive at side 1, and whether the close was seen.
     fn drain(network: &mut Network, link: u64, rng: &mut Rng) -> (Vec<u8>, bool) {
         let (mut bytes, mut now) = (Vec::new(), 0);
         for _ in 0..100_000 {

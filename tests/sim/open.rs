@@ -1,10 +1,10 @@
-//! Seeds that break a law and are not resolved yet: each is work, not peace.
+//! Known failures: seeds that violate an invariant and still need a fix.
 //!
-//! A run reports them and goes on; it fails when a seed breaks a law that is not listed, and when a listed one holds again, so
-//! that the list can only tell the truth. Each line: seed, law. The list belongs to this state of the code: whoever changes
-//! the machine or the world draws it anew and looks at what came.
+//! A run reports them and continues. It fails if an unlisted violation occurs or a listed one disappears, so the list
+//! stays accurate. Seeds depend on the exact code: after changing the state machine or the simulator, regenerate the
+//! list and review it.
 
-/// Seed and law.
+/// Each known failure's seed and invariant.
 pub(crate) const OPEN: &[(u64, &str)] = &[];
 
 /// Whether this failure is on the list.

@@ -1,7 +1,7 @@
-//! The people (or the manager) above the two nodes: they attach, connect, promote, fail over and clean up after a split brain.
+//! The simulated operator of the two nodes, which attaches, connects, promotes, fails over and resolves split brains.
 //!
-//! A *careful* operator promotes without the peer only where nothing can be lost; a reckless one does so anywhere, and both
-//! give up a side's data only in words that the oracle hears.
+//! A *careful* operator promotes without the peer only if nothing can be lost, and a reckless one does so at any time.
+//! Both notify the oracle whenever they discard a node's data.
 
 mod advised;
 
@@ -20,40 +20,40 @@ use crate::machine::Facts;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND, draw_pace, name};
 use crate::world::{Happening, World};
 
-/// Bytes by which disks grow at most.
+/// The maximum growth of a disk, in bytes.
 pub(crate) const GROWTH_MAX: u64 = 8 << 20;
 
 /// Sectors that one verify compares.
 const VERIFIED_SECTORS: u64 = 2000;
 
-/// Something to be done as soon as it is possible.
+/// An action that the operator takes as soon as possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
     /// Demote the Primary and promote the other one.
     Switch,
-    /// Promote a node without looking.
+    /// Promote a random node without checking its state.
     PromoteAnyone,
-    /// Throw one copy away.
+    /// Invalidate one copy.
     Invalidate,
 }
 
-/// What people want.
+/// The simulated operator's intentions and pending commands.
 pub(crate) struct Operator {
     /// The node whose disk fails now and then.
     pub(crate) weak: Option<usize>,
-    /// Somebody's data has been given up: refusals may follow that are no split brain.
+    /// True if a node's data has been discarded. Connections may then be refused without a split brain.
     pub(crate) gave_up_data: bool,
     /// The node whose disks are from an image, and not invalidated yet.
     pub(crate) restored: Option<usize>,
-    /// Promotions by force that no state has asked for.
+    /// By node, the pending forced promotions that were issued at random.
     forcing: [Vec<CommandId>; 2],
-    /// Nobody does anything by itself (stories).
+    /// True to disable all automatic operator actions, as scripted scenarios do.
     pub(crate) idle: bool,
     plan: Option<Plan>,
     wanted_primary: usize,
-    /// No connection before then.
+    /// By node, the time before which the operator does not connect it.
     apart_until: [u64; 2],
-    /// The last disconnect was asked for.
+    /// By node, true if its last disconnect was requested.
     disconnected: [bool; 2],
     attach_first: bool,
     first_promotion: bool,
@@ -64,23 +64,23 @@ pub(crate) struct Operator {
     verifies: usize,
     /// When the disks grow next.
     pub(crate) grow_at: u64,
-    /// Volumes that must still take all that their disks have, and the command that has one of them do it.
+    /// The volumes that must still grow to the size of their disks. `growing` is the pending resize command.
     pub(crate) to_grow: BTreeSet<usize>,
     growing: Option<(CommandId, usize)>,
-    /// When a node is brought down next, and which ones are going.
+    /// The time of the next graceful shutdown. `going_down` marks the nodes that are shutting down.
     down_at: u64,
     going_down: [bool; 2],
-    /// `resume-io` was answered with "try again".
+    /// By node, true if `resume-io` failed and must be retried.
     to_resume: [bool; 2],
-    /// The side whose data goes, while a split brain is being cleaned up.
+    /// The node whose data is discarded in the split-brain resolution in progress.
     loser: Option<usize>,
     /// `why` has advised discarding one side's data. Otherwise the loser is only demoted and connected.
     is_told_to_discard: bool,
     /// See `advised`.
     pub(crate) steps: Steps,
-    /// By node: its last `connect` was one with `--discard-my-data` that nothing had called for.
+    /// By node, true if its last `connect` used `--discard-my-data` without a known split brain.
     pub(crate) yields: [bool; 2],
-    /// Attaches since the node was last in sync: many mean that the peer's data contradicts.
+    /// By node, the attaches since it was last in sync. Many mean that its data conflicts with the peer's.
     attaches: [u32; 2],
     waiting: BTreeMap<CommandId, (usize, Command)>,
 }
@@ -145,7 +145,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Somebody waits for a forced promotion.
+    /// True while a forced promotion is pending.
     pub(crate) fn is_forcing(&self) -> bool {
         self.waiting.values().any(|(_, command)| matches!(command, Command::Primary { force: true }))
     }
@@ -163,7 +163,7 @@ impl Operator {
         self.waiting.values().any(|(on, _)| *on == node)
     }
 
-    /// The node's process is new; nobody waits for answers of the old one.
+    /// Forgets the pending commands of a node whose process has restarted.
     pub(crate) fn started(&mut self, node: usize) {
         self.waiting.retain(|_, (on, _)| *on != node);
         self.growing = self.growing.filter(|(command, _)| self.waiting.contains_key(command));
@@ -237,7 +237,7 @@ impl World {
         }
     }
 
-    /// `primary --force`, whatever there is.
+    /// Runs `primary --force` on `node`, in any state.
     pub(crate) fn force(&mut self, node: usize) {
         if self.is_up(node) && self.operator.restored != Some(node) {
             self.operator.forcing[node].push(CommandId(self.next_command));
@@ -246,7 +246,7 @@ impl World {
         }
     }
 
-    /// None of these may lose anything, whenever it is typed.
+    /// Runs a random command that must never lose data, in any state.
     pub(crate) fn meddle(&mut self, node: usize) {
         let rng = &mut self.rng.operator;
         let (volume, place) = (rng.below(self.layouts.len() as u64) as usize, *rng.pick(&self.profile.load.hot));
@@ -271,7 +271,7 @@ impl World {
         self.command(node, command);
     }
 
-    /// Of disks that are the same a verify marks nothing: at the end nothing may be marked.
+    /// Periodically starts a verify. On identical disks it must mark nothing, which the final check confirms.
     fn verify_now_and_then(&mut self) {
         let Some(every) = self.profile.verifies else { return };
         if self.healing {
@@ -286,7 +286,7 @@ impl World {
         let (node, volume) = (number % 2, number / 2 % self.volumes());
         if self.facts(node, volume).is_some_and(|facts| facts.is_in_sync()) {
             self.count("verifies");
-            // Around one of the places that are written; all of it would be all that happens in a large world.
+            // Verify only around a written area. A full verify would dominate a run with a large volume.
             let hot = &self.profile.load.hot;
             let place = hot.get(number % hot.len().max(1)).copied().unwrap_or(0);
             let start = place.saturating_sub(VERIFIED_SECTORS / 2);
@@ -295,7 +295,8 @@ impl World {
         }
     }
 
-    /// The disks grow, each at its own time; either node is asked, in whatever state it is. At the end the volume has all of it.
+    /// Periodically grows the disks independently, and runs `resize` on either node in any state. At the end, the
+    /// volume uses all the space.
     pub(crate) fn grow_now_and_then(&mut self) {
         let Some(every) = self.profile.grows else { return };
         if self.profile.is_restless && !self.healing {
@@ -313,14 +314,14 @@ impl World {
             return self.grow_at_last();
         }
         let volume = self.rng.operator.below(self.volumes() as u64) as usize;
-        // More than the metadata takes, so that it can move.
+        // Grow by more than the metadata's size, so that it can move.
         let more = self.rng.operator.within(1, 3) << 20;
         let largest = (0..2).map(|node| self.nodes[node].disks[volume].bytes).max().unwrap_or(0);
         let limit = self.profile.device_bytes[volume] + GROWTH_MAX;
         for node in 0..2 {
             let old = self.nodes[node].disks[volume].bytes;
             let new = if self.rng.operator.coin() { largest } else { old + more };
-            // Of a disk that was never attached nobody knows where its metadata was.
+            // The metadata position of a disk that was never attached is not recorded.
             let is_known = self.nodes[node].remembered[volume].is_some();
             if is_known && new >= old + (1 << 20) && new <= limit {
                 self.grow_disk(node, volume, new);
@@ -332,7 +333,8 @@ impl World {
         self.command(node, Command::Resize { volume, sectors: None, assume_peer_has_space: false, assume_clean });
     }
 
-    /// What both have added counts from now on: for the laws, and for what is written, most of all where the metadata was.
+    /// Starts using the space that both nodes have added: the invariants cover it, and the load writes to it,
+    /// especially where the metadata was.
     fn use_addition(&mut self, volume: usize) {
         let size = |node| self.facts(node, volume).filter(Facts::is_in_sync).filter(|it| it.dirty == Some(0));
         let [one, other] = [0, 1].map(|node| size(node).map_or(0, |facts| facts.device_sectors));
@@ -349,7 +351,7 @@ impl World {
             {
                 return self.fail("D5", format!("block {block} was added to volume {volume}, and differs"));
             }
-            // To the oracle what nobody has written is zeroes, and not old metadata.
+            // The oracle expects unwritten sectors to be zeroes, not old metadata.
             self.nodes.iter_mut().for_each(|node| node.disks[volume].blank((old, one)));
             self.checkpoints.blank(volume, (old, one));
             self.layouts[volume].usable_sectors = one;
@@ -357,7 +359,7 @@ impl World {
         }
     }
 
-    /// Applications are told to close a volume, and open it again when they like.
+    /// Periodically shuts a node down gracefully. Applications must close its volumes, and may reopen them at any time.
     fn bring_down_now_and_then(&mut self) {
         let Some(every) = self.profile.downs.filter(|_| !self.healing) else { return };
         if self.now < self.operator.down_at {
@@ -373,7 +375,7 @@ impl World {
         }
     }
 
-    /// A process that has let everything go ends, and another one begins.
+    /// Ends the process once `down` has completed, so that a new one starts.
     fn see_down(&mut self, node: usize) {
         if self.operator.waiting.values().any(|(on, command)| *on == node && matches!(command, Command::Down)) {
             return self.resume_if_starved(node);
@@ -384,7 +386,7 @@ impl World {
         }
     }
 
-    /// No disk grows any more, and each volume takes what there is, once.
+    /// Resizes each volume once to the final size of its disks.
     fn grow_at_last(&mut self) {
         self.operator.grow_at = self.now + SECOND;
         let Some(&volume) = self.operator.to_grow.first() else { return };
@@ -407,7 +409,7 @@ impl World {
         }
     }
 
-    /// Attaches and connects what should be.
+    /// Attaches a node's disks and connects it, where needed.
     pub(crate) fn bring_up(&mut self, node: usize) {
         let attach_first = self.operator.attach_first;
         for volume in 0..self.volumes() {
@@ -425,7 +427,7 @@ impl World {
 
     pub(crate) fn attach(&mut self, node: usize, volume: usize) {
         let host = &self.nodes[node];
-        // The dead process's operations keep the devices locked until they have landed.
+        // The dead process's I/O keeps the devices locked until it completes.
         let free = (host.is_idle(&self.profile, volume) || mutant(125)) && !host.disks.iter().any(|disk| disk.dead);
         let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
         let remembered = host.remembered[volume];
@@ -449,12 +451,12 @@ impl World {
     pub(crate) fn connect(&mut self, node: usize) {
         let apart = self.operator.apart_until[node] > self.now
             || [self.operator.loser, self.operator.restored].contains(&Some(node));
-        // What it would say of its state is old.
+        // A paused node's state is stale.
         let Some(facts) = self.facts(node, 0).filter(|_| !self.is_paused(node)) else { return };
         let refused = self.nodes[node].process.as_ref().is_some_and(|process| process.refused);
         if facts.connection == ConnectionState::StandAlone && !apart && !refused {
             self.operator.disconnected[node] = false;
-            // Two that both yield refuse each other.
+            // Two nodes that both use `--discard-my-data` refuse each other.
             let may_yield = self.profile.discards_blindly && !self.healing && !self.operator.yields[1 - node];
             let discard_my_data = may_yield && self.rng.operator.coin();
             self.operator.yields[node] = discard_my_data;
@@ -462,7 +464,7 @@ impl World {
         }
     }
 
-    /// A split brain is resolved: one side's data goes.
+    /// Resolves a split brain by discarding one node's data.
     fn clean_up(&mut self) {
         let refused =
             |world: &Self, node: usize| world.nodes[node].process.as_ref().is_some_and(|process| process.refused);
@@ -486,7 +488,7 @@ impl World {
         }
     }
 
-    /// Only people make two disks that have nothing in common.
+    /// True if the profile has an operator action that can make the disks unrelated. No other fault can.
     fn may_be_unrelated(&self) -> bool {
         [Fault::Force, Fault::Restore, Fault::Replace].iter().any(|&fault| self.profile.has(fault))
     }
@@ -533,7 +535,7 @@ impl World {
             self.operator.gave_up_data |= discard_my_data;
             self.operator.loser = None;
             self.nodes.iter_mut().filter_map(|node| node.process.as_mut()).for_each(|process| process.refused = false);
-            // Where there is no room to keep what it loses, it is given up after a while.
+            // If there may be no space for the undo snapshot, eventually do without it.
             let without_undo = self.nodes[loser].stores.room.is_some() && self.rng.operator.chance(300);
             self.command(loser, Command::Connect { discard_my_data, without_undo });
             self.connect(1 - loser);
@@ -562,7 +564,7 @@ impl World {
             })
         };
         if (0..self.volumes()).any(|volume| starves(self, volume)) {
-            // What is frozen for want of data would keep it Primary for ever.
+            // I/O suspended for lack of data would block the demotion forever.
             self.command(node, Command::ResumeIo);
         }
     }
@@ -582,7 +584,7 @@ impl World {
         }
     }
 
-    /// Applications stop, the Primary is demoted, the other one promoted (by `keep_a_primary`).
+    /// Pauses the applications and demotes the Primary. `keep_a_primary` then promotes the other node.
     fn switch(&mut self) {
         let Some(primary) = self.primary() else {
             self.operator.plan = None;
@@ -644,7 +646,7 @@ impl World {
         }
     }
 
-    /// Beside a Primary that it is connected to. Each parting of the two is a split brain in the making.
+    /// Promotes the second node while it is connected to a Primary. Every later disconnect then risks a split brain.
     fn promote_the_second(&mut self) {
         let is_wanted = self.profile.promotes_both && !self.healing && self.operator.loser.is_none();
         let Some(second) = self.primary().map(|first| 1 - first).filter(|_| is_wanted) else { return };
@@ -654,13 +656,13 @@ impl World {
         }
     }
 
-    /// The initial full sync begins here.
+    /// Forces the first promotion on blank disks, which starts the initial full resync.
     fn promote_fresh(&mut self) {
         let node = self.operator.wanted_primary;
         let ready = (0..self.volumes())
             .all(|volume| self.facts(node, volume).is_some_and(|facts| facts.disk == DiskState::Inconsistent));
         if self.watch.void {
-            // Somebody was quicker.
+            // A random forced promotion came first.
             self.operator.first_promotion = false;
         } else if ready {
             self.operator.first_promotion = false;
@@ -679,7 +681,7 @@ impl World {
         }
         let good = (0..self.volumes())
             .all(|volume| self.facts(node, volume).is_some_and(|facts| facts.disk == DiskState::UpToDate));
-        // What the other side has alone would be in a split brain with us.
+        // Writes that only the other node has would cause a split brain.
         let safe = (0..self.volumes()).all(|volume| {
             let other = &self.oracle.copies[volume][1 - node];
             !other.alone && other.exclusive.is_empty()
@@ -689,7 +691,8 @@ impl World {
         good && lonely && (safe || reckless)
     }
 
-    /// A disk that the handshake refuses again and again is attached without the peer, so that the split brain shows.
+    /// Disconnects a node whose disk the handshake keeps refusing, so that it attaches alone and the split brain is
+    /// detected.
     fn attach_apart(&mut self) {
         for node in 0..2 {
             let Some(facts) = self.facts(node, 0) else { continue };
@@ -705,7 +708,7 @@ impl World {
         }
     }
 
-    /// A resync that could not read some blocks has ended with the target Inconsistent; the next handshake tries again.
+    /// Disconnects after a resync that read errors left Inconsistent, so that the next handshake retries.
     fn part_the_half_synced(&mut self) {
         for node in 0..2 {
             let half = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).any(|facts| {
@@ -721,10 +724,10 @@ impl World {
         }
     }
 
-    /// A Primary without a good disk and without its peer serves nobody, and may not take its old disk back: it is demoted.
+    /// Demotes a Primary that has neither a good disk nor a peer. It cannot serve, and may not reattach its old disk.
     fn give_up_diskless_primary(&mut self) {
         for node in 0..2 {
-            // One such volume keeps the others apart too: the connection is the whole resource's.
+            // One such volume keeps all volumes disconnected, because they share the connection.
             let is_refused = self.nodes[node].process.as_ref().is_some_and(|process| process.refused);
             let useless = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).any(|facts| {
                 let is_bad = facts.disk <= DiskState::Inconsistent || (is_refused && facts.disk < DiskState::UpToDate);
@@ -742,10 +745,10 @@ impl World {
         }
     }
 
-    /// After double faults there may be no good copy left: a person picks one.
+    /// Recovers from double faults. If no good copy is left, the operator forces one.
     fn unstick(&mut self) {
         if self.operator.weak.is_some() || self.profile.has(Fault::Detach) {
-            // Without disks that fail or go, a resync comes to its end by itself or not at all.
+            // Without disk faults or detaches, a resync must finish without help.
             self.part_the_half_synced();
         }
         self.give_up_diskless_primary();

@@ -1,15 +1,16 @@
-//! What applications were promised, kept apart from the machines.
+//! The oracle: tracks the guarantees given to applications, independently of the state machines.
 //!
-//! Each write has a unique id, stored in every sector it covers. For each node's copy and each sector the oracle keeps the
-//! ids that copy may *legally* hold: a submitted write may be anywhere; an acknowledged one replaces, on every copy that
-//! holds it, all that had ended before it began; power loss may bring back what was not stable. A copy that missed a write
-//! stays legal as it was: whether it may serve is the business of the laws about generations.
+//! Each write has a unique ID, stored in every sector that it covers. For each copy and sector, the oracle keeps the
+//! IDs that the copy may *legally* hold. A submitted write may be on any copy. On each copy that holds it, an
+//! acknowledged write replaces all writes that ended before it began. A power loss may bring back data from before an
+//! unstable write. A copy that missed a write stays legal; the generation invariants decide whether it may serve.
 //!
-//! *Exclusive* writes were acknowledged while one copy only held them. *Alone* means: the only disk under a Primary, so a
-//! new generation may have begun there.
+//! *Exclusive* writes were acknowledged while only one copy held them. A copy is *alone* if it was the only disk under
+//! a Primary, so a new generation may have begun there.
 //!
-//! Protocols A and B acknowledge what the other copy will only get: such writes are *in transit* while the connection lasts,
-//! and *owed*: lost legally if the other side takes over, until a new generation has begun where they are.
+//! Protocols A and B acknowledge writes before the other copy has them. Such writes are *in transit* while the
+//! connection lasts. They are also *owed*: a takeover may legally lose them, until a new generation begins on the copy
+//! that has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,45 +24,45 @@ use crate::disk::Span;
 pub(crate) struct Record {
     pub(crate) volume: usize,
     pub(crate) span: Span,
-    /// Leaves zeroes instead of its id.
+    /// True if the write stores zeroes instead of its ID.
     pub(crate) zeroes: bool,
     pub(crate) submitted: u64,
     pub(crate) acked: bool,
-    /// Answered, or its process has died.
+    /// The logical time at which the write got its reply or its process died.
     pub(crate) ended: Option<u64>,
 }
 
 /// One node's copy of a volume.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copy {
-    /// Sector → ids it may hold; absent: never written.
+    /// The write IDs that each sector may hold. An absent sector was never written.
     legal: BTreeMap<u64, Vec<u64>>,
     /// Sector → id of an acknowledged write that the other copy lacks.
     pub(crate) exclusive: BTreeMap<u64, u64>,
-    /// Sector → id of a write acknowledged when the other copy was still to get it.
+    /// Sector → ID of a write that was acknowledged before the other copy had it.
     owed: BTreeMap<u64, u64>,
-    /// The same, as long as the connection over which it goes.
+    /// Like `owed`, but only while the connection that carries the write lasts.
     transit: BTreeMap<u64, u64>,
-    /// Sector → id of an acknowledged write that the other copy has lost, even to one that may legally stand in its place.
+    /// Sector → ID of an acknowledged write that the other copy has lost, even if its replacement there is legal.
     undone: BTreeMap<u64, u64>,
-    /// Was the only disk under a Primary since both copies were last the same.
+    /// True if this was the only disk under a Primary at some time since the copies were last identical.
     pub(crate) alone: bool,
-    /// The order of things when that began, and the generation that the other disk had then.
+    /// The logical time at which the copy became alone. `left_behind` is the other disk's generation at that time.
     pub(crate) alone_since: u64,
     pub(crate) left_behind: Option<u64>,
-    /// The operator has given this copy up.
+    /// True if the operator has discarded this copy.
     pub(crate) given_up: bool,
-    /// Its disk was exchanged since both copies were last the same.
+    /// True if the disk was replaced since the copies were last identical.
     pub(crate) is_new: bool,
 }
 
 impl Copy {
-    /// What was legal on that one is legal here, too.
+    /// Makes every value that is legal on `other` legal on this copy too.
     pub(crate) fn allow(&mut self, other: Self) {
         other.legal.into_iter().for_each(|(sector, ids)| self.legal.entry(sector).or_default().extend(ids));
     }
 
-    /// Its disk is another one now.
+    /// Marks the copy as discarded, because its disk was replaced.
     pub(crate) fn abandon(&mut self) {
         *self = Self { legal: std::mem::take(&mut self.legal), given_up: true, is_new: true, ..Self::default() };
     }
@@ -70,7 +71,7 @@ impl Copy {
         self.alone || [&self.exclusive, &self.undone, &self.owed].iter().any(|writes| !writes.is_empty())
     }
 
-    /// The other copy holds all of it, or this one is to be thrown away.
+    /// Forgets which writes the other copy lacks, because it has them now or this copy will be discarded.
     pub(crate) fn forget_others_lack(&mut self) {
         self.exclusive.clear();
         let transit = &self.transit;
@@ -87,15 +88,15 @@ pub(crate) enum Seen {
     Garbage,
 }
 
-/// All that is known of a world's writes.
+/// The record of all writes in a simulation run, and of their legal effects.
 #[derive(Default)]
 pub(crate) struct Oracle {
     records: Vec<Record>,
-    /// Counts submissions and endings.
+    /// A logical clock that counts submissions and completions.
     pub(crate) order: u64,
     /// By volume, then node.
     pub(crate) copies: Vec<[Copy; 2]>,
-    /// By volume: blocks that a disk has changed by itself, and that may hold anything since.
+    /// By volume, the silently corrupted blocks, which may hold anything.
     pub(crate) spoiled: Vec<BTreeSet<u64>>,
 }
 
@@ -131,7 +132,7 @@ fn record(records: &[Record], id: u64) -> Option<&Record> {
     records.get(id.checked_sub(1)? as usize)
 }
 
-/// Whether `old` had ended before `new` began: then `new` overwrites it for good.
+/// True if write `old` ended before `new` began, so that `new` permanently replaces it.
 fn is_superseded(records: &[Record], old: u64, new: u64) -> bool {
     let Some(new) = record(records, new) else { return false };
     match record(records, old) {
@@ -158,12 +159,12 @@ impl Oracle {
         record(&self.records, id)
     }
 
-    /// All that was ever asked to change a sector, by id.
+    /// Returns all writes ever submitted to a sector, with their IDs.
     pub(crate) fn writes_to(&self, volume: usize, sector: u64) -> impl Iterator<Item = (u64, &Record)> {
         (1..).zip(&self.records).filter(move |(_, it)| (it.span.0..it.span.1).contains(&sector) && it.volume == volume)
     }
 
-    /// Whether a write to the sector had not ended at that point.
+    /// True if a write to the sector ended after the logical time `order`, or has not ended.
     pub(crate) fn was_written_since(&self, volume: usize, sector: u64, order: u64) -> bool {
         self.writes_to(volume, sector).any(|(_, write)| write.ended.is_none_or(|ended| ended > order))
     }
@@ -186,7 +187,7 @@ impl Oracle {
         id
     }
 
-    /// The write will not be answered well any more; it may or may not have happened.
+    /// Ends a write that will never be acknowledged. It may or may not have taken effect.
     pub(crate) fn end_in_doubt(&mut self, id: u64) {
         self.order += 1;
         if let Some(record) = self.records.get_mut(id as usize - 1) {
@@ -218,7 +219,7 @@ impl Oracle {
         }
     }
 
-    /// The same of what the disk held a while ago: zeroes may be of a write that is legal there no longer.
+    /// Like `is_at_least`, for earlier disk contents: zeroes may come from a write that is no longer legal there.
     pub(crate) fn was_at_least(&self, copy: (usize, usize), sector: u64, seen: Seen, id: u64) -> bool {
         let zeroed = |(number, record): (usize, &Record)| {
             let covers = record.volume == copy.0 && (record.span.0..record.span.1).contains(&sector);
@@ -228,10 +229,11 @@ impl Oracle {
             || (seen == Seen::Zeroes && self.records.iter().enumerate().any(zeroed))
     }
 
-    /// The write was acknowledged. Returns a sector that no copy holds, if there is one.
+    /// Records an acknowledgement. Returns which copies hold the whole write, or as the error a sector that no copy
+    /// holds.
     ///
-    /// `sender` is the node from which the other one will get what it lacks (protocols A and B, connected); `lapsed`: the
-    /// other one may have had it, before a power loss that nobody has noticed yet.
+    /// `sender` is the node that will still send the write to the other (protocols A and B, while connected). `lapsed`
+    /// means that the other copy may have lost the write in a power loss that has not been noticed yet.
     pub(crate) fn acknowledge(
         &mut self,
         id: u64,
@@ -253,7 +255,8 @@ impl Oracle {
                 [0, 1].map(|node| seen[node].is_some_and(|it| self.is_at_least((volume, node), sector, it, id)));
             for node in 0..2 {
                 everywhere[node] &= holds[node];
-                // Where zeroes were before, an older write may still come: they need not be this write's, nor a later one's.
+                // If the sector already held zeroes, they do not prove that this write or a later one arrived, so an
+                // older write may still land.
                 let is_blank = seen[node] == Some(Seen::Zeroes);
                 if holds[node] && !((zeroes || is_blank) && self.had_zeroes(volume, node, sector, id)) {
                     self.settle(volume, node, sector, id);
@@ -300,20 +303,20 @@ impl Oracle {
         }
     }
 
-    /// This copy is the only disk under a Primary.
+    /// Marks a copy as the only disk under a Primary.
     pub(crate) fn begin_alone(&mut self, volume: usize, node: usize, others_generation: Option<u64>) {
         let order = self.order;
         let copy = &mut self.copies[volume][node];
         (copy.alone, copy.alone_since, copy.left_behind) = (true, order, others_generation);
     }
 
-    /// Whether a write began after the other copy had gone on alone, and this one never has.
+    /// True if write `id` began after the other copy continued alone, and this copy never did.
     pub(crate) fn is_newer_than_parting(&self, volume: usize, node: usize, id: u64) -> bool {
         let (own, other) = (&self.copies[volume][node], &self.copies[volume][1 - node]);
         other.alone && !own.alone && self.record(id).is_some_and(|record| record.submitted > other.alone_since)
     }
 
-    /// A new generation has begun with this copy: what the other one was still to get may not be lost silently any more.
+    /// Makes this copy's owed writes exclusive. After a new generation has begun, they may no longer be lost silently.
     pub(crate) fn keep_owed(&mut self, volume: usize, node: usize) {
         let copy = &mut self.copies[volume][node];
         let owed = std::mem::take(&mut copy.owed);
@@ -322,7 +325,7 @@ impl Oracle {
         }
     }
 
-    /// Sectors of a copy were written: what was on its way there has arrived, or comes later.
+    /// Records a write to `span` on a copy, and ends the transit of the writes that have now arrived there.
     pub(crate) fn arrive(&mut self, volume: usize, node: usize, span: Span, views: [&Contents; 2]) {
         let found: Vec<(u64, u64)> = self.copies[volume][1 - node]
             .transit
@@ -330,7 +333,7 @@ impl Oracle {
             .map(|(&sector, &id)| (sector, id))
             .filter(|&(sector, id)| {
                 let seen = views.map(|view| look(sector, view.sector(sector)));
-                // Zeroes may be those of an earlier write, with others still to come between the two.
+                // The zeroes may come from an earlier write, with other writes still in transit between the two.
                 let is_last = seen[0] != Seen::Zeroes || self.record(id).is_none_or(|it| !it.zeroes || it.span == span);
                 is_last && self.has_arrived(volume, 1 - node, sector, seen, id)
             })
@@ -342,8 +345,8 @@ impl Oracle {
         }
     }
 
-    /// Whether the receiver's sector is what the sender's is; one without a disk has nothing but the write itself. Writes at
-    /// the same time may land there in an order of which only the end counts.
+    /// True if the receiver's sector matches the sender's or, for a diskless sender, holds write `id`. Concurrent
+    /// writes may land in any order, so only the final value counts.
     fn has_arrived(&self, volume: usize, sender: usize, sector: u64, seen: [Seen; 2], id: u64) -> bool {
         match self.is_at_least((volume, sender), sector, seen[sender], id) {
             true => seen[0] == seen[1],
@@ -351,13 +354,13 @@ impl Oracle {
         }
     }
 
-    /// What the other copy has lost since it was acknowledged is on its way again.
+    /// Marks the acknowledged writes that the other copy lacks as in transit again.
     pub(crate) fn send_again(&mut self, volume: usize, node: usize) {
         let copy = &mut self.copies[volume][node];
         copy.transit.extend(copy.undone.iter().chain(&copy.owed));
     }
 
-    /// Nothing is on its way from this node any more.
+    /// Clears all writes in transit from `node`.
     pub(crate) fn end_transit(&mut self, volume: usize, node: usize) {
         self.copies[volume][node].transit.clear();
     }
@@ -367,7 +370,8 @@ impl Oracle {
         self.copies[volume].iter().any(|copy| copy.transit.range(span.0..span.1).next().is_some())
     }
 
-    /// Ids that a reader on `reader` may find on a copy: what it has sent there comes before its question.
+    /// Returns the IDs that a read on node `reader` may find on `node`'s copy. Writes that `reader` sent there arrive
+    /// before its read.
     pub(crate) fn legal_for(&self, reader: usize, volume: usize, node: usize, sector: u64) -> Vec<u64> {
         let mut ids = self.legal(volume, node, sector);
         if let Some(&sent) = self.copies[volume][reader].transit.get(&sector).filter(|_| reader != node) {
@@ -381,8 +385,8 @@ impl Oracle {
         self.copies[volume][node].legal.get(&sector).cloned().unwrap_or_else(|| vec![0])
     }
 
-    /// Whether what was seen is a write that had not ended at that point: a read that waited long may have met it, although
-    /// others have replaced it since.
+    /// True if `seen` comes from a write that had not ended at the logical time `order`. A slow read may return it
+    /// although later writes have replaced it.
     pub(crate) fn was_under_way(&self, volume: usize, sector: u64, seen: Seen, order: u64) -> bool {
         let was_open = |record: &Record| record.ended.is_none_or(|ended| ended > order);
         let zeroes = |it: &&Record| it.zeroes && it.volume == volume && (it.span.0..it.span.1).contains(&sector);
@@ -402,8 +406,8 @@ impl Oracle {
         }
     }
 
-    /// Power loss has changed what the copy holds: what came back is legal there, what is gone is no longer exclusive, and
-    /// an acknowledged write that both held is owed by `other`, the copy of one that goes on.
+    /// Records that a power loss changed a sector. The old value becomes legal, and a lost write is no longer
+    /// exclusive. If both copies held the acknowledged write, the surviving copy (whose value is `other`) now owes it.
     pub(crate) fn regress(
         &mut self,
         volume: usize,
@@ -473,14 +477,14 @@ impl Oracle {
             .collect()
     }
 
-    /// A target holds what its source holds.
+    /// Gives a resync target the legal values of its source.
     pub(crate) fn adopt(&mut self, volume: usize, target: usize) {
         let source = &self.copies[volume][1 - target];
         if source.legal == self.copies[volume][target].legal {
             return;
         }
         let mut legal = source.legal.clone();
-        // What has not arrived yet may still be as it was.
+        // Sectors with a write in transit may still hold their old value.
         for sector in source.transit.keys() {
             let before = self.legal(volume, target, *sector);
             legal.entry(*sector).or_default().extend(before);
@@ -488,7 +492,7 @@ impl Oracle {
         self.copies[volume][target].legal = legal;
     }
 
-    /// The first sector of a copy that holds what it may not.
+    /// Returns the first sector of a copy that holds an illegal value.
     pub(crate) fn illegal(&self, volume: usize, node: usize, view: &Contents) -> Option<(u64, Seen, &[u64])> {
         let sectors = self.copies[volume][node].legal.iter();
         sectors
@@ -496,7 +500,7 @@ impl Oracle {
             .find(|(sector, seen, ids)| !self.is_among(*seen, ids) && !self.is_spoiled(volume, *sector))
     }
 
-    /// Both copies hold the same now: what is legal on one is legal on the other.
+    /// Records that both copies are identical now, so the same values are legal on both.
     pub(crate) fn unify(&mut self, volume: usize, target: Option<usize>, views: [&Contents; 2]) {
         match target {
             Some(target) => self.adopt(volume, target),

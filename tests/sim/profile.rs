@@ -1,5 +1,5 @@
-//! What one seed's world is like: sizes, speeds, settings, and which faults happen how often. Every class of fault is
-//! switched on or off by a coin and has an intensity of its own, so that seeds differ in kind and not only in detail.
+//! The parameters that a seed generates for a simulation run: sizes, speeds, settings and fault rates. Each class of
+//! fault is enabled at random and has its own rate, so that seeds differ in kind and not only in detail.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,35 +20,36 @@ pub(crate) const MICROSECOND: u64 = 1_000;
 pub(crate) const MILLISECOND: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000_000_000;
 
-/// Larger volumes are not given up as a whole.
+/// The largest volume size for which faults that cause a full resync are enabled.
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
-/// All seeds from this one to the next kind are storms: see [`Profile::make_storm`].
+/// The first seed of the range of high-fault runs: see [`Profile::make_storm`].
 pub(crate) const FIRST_STORM: u64 = 1_000_000_000_000_000;
-/// In all from this one to the next kind both nodes may be Primary at once: see [`Profile::allow_two_primaries`].
+/// The first seed of the range with two Primaries: see [`Profile::allow_two_primaries`].
 pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
-/// In all from this one to the next kind split brains are frequent, and need no refusal to end: see [`Profile::invite_split_brains`].
+/// The first seed of the range with frequent, automatically resolved split brains: see
+/// [`Profile::invite_split_brains`].
 pub(crate) const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
-/// In all from this one on nobody waits for a good moment: see [`Profile::make_restless`].
+/// The first seed of the range in which clients and the operator act in any state: see [`Profile::make_restless`].
 pub(crate) const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
-/// From this seed on nodes use what only shimai has.
+/// The first seed of the range that uses shimai's own protocol extensions.
 pub(crate) const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
 
-/// Mostly the one that promises most.
+/// The protocols to pick from, weighted toward C, which gives the most guarantees.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
     use ReplicationProtocol::{A, B, C};
     [C, C, C, C, C, C, B, A]
 };
 
-/// A class of faults (or of an operator's deeds).
+/// A class of injected faults or operator actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
     /// A host loses power.
     PowerLoss,
     /// Both hosts lose power.
     SitePowerLoss,
-    /// The process dies, its host lives.
+    /// The process dies, and its host keeps running.
     Kill,
-    /// Nothing passes in one direction or both.
+    /// The network is blocked in one or both directions.
     Partition,
     /// Connections die; each side notices at its own time.
     Cut,
@@ -56,9 +57,9 @@ pub(crate) enum Fault {
     OneSocket,
     /// A connection dies and one side notices very late.
     HalfOpen,
-    /// A connection stands still for a while.
+    /// A connection stalls for a while.
     Stall,
-    /// A disk stands still for a while.
+    /// A disk stalls for a while.
     DiskStall,
     /// Single operations on one disk fail.
     DiskError,
@@ -66,7 +67,7 @@ pub(crate) enum Fault {
     BadSector,
     /// One disk dies.
     DiskDeath,
-    /// The operator moves the Primary in an orderly way.
+    /// The operator performs a switchover.
     Switch,
     /// The operator disconnects.
     Disconnect,
@@ -76,31 +77,31 @@ pub(crate) enum Fault {
     Invalidate,
     /// The operator pauses the resync.
     PauseSync,
-    /// The operator promotes whatever is there, even if the other side may have newer data.
+    /// The operator promotes any node, even if the other may have newer data.
     Reckless,
-    /// The process stands still for a while.
+    /// The process is paused for a while.
     Pause,
-    /// One disk takes no writes for a while.
+    /// One disk fails all writes for a while.
     DiskFull,
-    /// A bit of a disk turns over.
+    /// A bit on a disk flips.
     BitRot,
-    /// A write lands in the wrong place, and the disk says that all is well.
+    /// A write lands in the wrong place, and the disk reports success.
     Misdirected,
     /// A host gets new disks.
     Replace,
-    /// A host's disks are put back as they once were.
+    /// A host's disks are restored from an old image.
     Restore,
-    /// The operator declares a copy good, whatever it is.
+    /// The operator runs `primary --force`, in any state.
     Force,
-    /// The operator types something that loses no data, in whatever state.
+    /// The operator runs a command that must not lose data, in any state.
     Meddle,
 }
 
 impl Fault {
-    /// Operations of a disk fail, and it may be kept.
+    /// The faults that fail individual operations, after which the disk may stay attached.
     pub(crate) const DISK_ERRORS: [Self; 3] = [Self::DiskError, Self::BadSector, Self::DiskFull];
 
-    /// Those that depend on nothing else in a profile.
+    /// The faults that can be enabled in any profile.
     const ANYWHERE: [Self; 18] = [
         Self::PowerLoss,
         Self::SitePowerLoss,
@@ -127,7 +128,7 @@ impl Fault {
     }
 }
 
-/// How the applications behave.
+/// The applications' workload. `read`, `flush`, `fua` and `trim` are probabilities per 1000.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     pub(crate) in_flight_max: usize,
@@ -137,8 +138,8 @@ pub(crate) struct Load {
     pub(crate) sectors_max: u64,
     /// Places (first sectors) around which writes happen.
     pub(crate) hot: Vec<u64>,
-    /// In this many of 1000 cases the next place in the list is taken, so that more extents are touched in a short time
-    /// than the activity log has slots.
+    /// The probability per 1000 of taking the next entry of `hot` in order, which quickly touches more extents than the
+    /// activity log holds.
     pub(crate) sweep: u64,
     pub(crate) read: u64,
     pub(crate) flush: u64,
@@ -146,12 +147,12 @@ pub(crate) struct Load {
     pub(crate) trim: u64,
 }
 
-/// How a disk behaves.
+/// The latency distribution of a disk.
 #[derive(Clone, Debug)]
 pub(crate) struct DiskManner {
     pub(crate) latency_min: u64,
     pub(crate) latency_max: u64,
-    /// Operations in 1000 that take up to 100 times as long.
+    /// The probability per 1000 that an operation takes up to 100 times as long.
     pub(crate) tail: u64,
 }
 
@@ -162,7 +163,7 @@ pub(crate) struct ExternalMetadata {
     pub(crate) disks: [DiskManner; 2],
 }
 
-/// One seed's world.
+/// The parameters of one simulation run.
 #[derive(Clone, Debug)]
 pub(crate) struct Profile {
     pub(crate) seed: u64,
@@ -170,7 +171,7 @@ pub(crate) struct Profile {
     pub(crate) device_bytes: Vec<u64>,
     /// A node whose disk (of the only volume) is new and has another size. Its metadata must be external.
     pub(crate) odd_disk: Option<(usize, u64)>,
-    /// The pair has been in sync before the world begins.
+    /// True if the pair starts in sync, and false if it starts with blank disks.
     pub(crate) born_in_sync: bool,
     pub(crate) protocol: ReplicationProtocol,
     /// End of the phase with faults.
@@ -182,30 +183,30 @@ pub(crate) struct Profile {
     pub(crate) clock_rate: [u64; 2],
     /// Mean time between two faults of the class.
     pub(crate) faults: BTreeMap<Fault, u64>,
-    /// In so many of 1000 cases a change of a node's state is followed by a fault at once.
+    /// The probability per 1000 that a fault immediately follows a node's state change (an ambush).
     pub(crate) ambush: u64,
-    /// Each changes states, and so invites the next.
+    /// The maximum number of ambushes. A limit is needed because each one changes states and can trigger the next.
     pub(crate) ambushes_max: u64,
     pub(crate) down_max: u64,
-    /// `None`: at the end of the data's device.
+    /// The external metadata devices, or `None` for internal metadata.
     pub(crate) external: Option<ExternalMetadata>,
-    /// What the second node's configuration says of the resync controller, if not the same as the first's.
+    /// The second node's resync controller settings, if they differ from the first's.
     pub(crate) other_pace: Option<ResyncSettings>,
-    /// The features that are offered, of those that both machines know.
+    /// A mask of the protocol features that the nodes offer.
     pub(crate) features: u32,
-    /// What both nodes' configurations name.
+    /// The handlers configured on both nodes.
     pub(crate) handlers: BTreeMap<Handler, String>,
-    /// What `fence-peer` answers, whatever is true; all others end with 0.
+    /// The exit code of `fence-peer`, regardless of the real state. All other handlers exit with 0.
     pub(crate) fence_exit: Option<u8>,
-    /// How long each of them takes, if that is no matter of chance.
+    /// The fixed run time of each handler, or `None` for a random one.
     pub(crate) handler_time: Option<u64>,
-    /// The operator asks for a verify so often.
+    /// The interval between verifies, if any.
     pub(crate) verifies: Option<u64>,
-    /// The disks below grow so often, and the operator has the volume follow.
+    /// The interval at which the disks grow and the operator resizes the volume, if any.
     pub(crate) grows: Option<u64>,
-    /// How often a node is brought down in order.
+    /// The interval between graceful shutdowns of a node, if any.
     pub(crate) downs: Option<u64>,
-    /// Applications' requests pass the NBD machines.
+    /// True if application requests pass through the NBD state machines.
     pub(crate) speaks_nbd: bool,
     /// The operator wants two Primaries.
     pub(crate) promotes_both: bool,
@@ -225,7 +226,7 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
-    /// The world of a seed: every second one is a storm.
+    /// Generates the profile of `seed`. Every even seed is a high-fault run.
     pub(crate) fn of(seed: u64) -> Self {
         let is_storm = seed.is_multiple_of(2) || (FIRST_STORM..FIRST_WITH_TWO_PRIMARIES).contains(&seed);
         let mut profile = Self::of_kind(seed, is_storm);
@@ -241,7 +242,8 @@ impl Profile {
         profile
     }
 
-    /// A world of any kind in which barriers are delayed, resyncs may be compressed, and checkpoints be made.
+    /// Enables shimai's extensions on a profile of any kind: delayed barriers, and possibly resync compression and
+    /// checkpoints.
     fn go_beyond_drbd(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x0be7_00d0));
         match rng.below(8) {
@@ -253,13 +255,13 @@ impl Profile {
         self.features = u32::MAX;
         self.peer.barrier_delay = Duration::from_millis(rng.spread(1, 100));
         self.peer.compresses_resync = self.device_bytes[0] < 2 << 20 && rng.chance(200);
-        // What changes a disk behind its node's back is not marked.
+        // Checkpoints cannot track changes that bypass the node.
         self.makes_checkpoints =
             ![Fault::BitRot, Fault::Misdirected, Fault::Restore].iter().any(|it| self.has(*it)) && rng.coin();
     }
 
-    /// Volumes grow often, and applications write what was added at once; they hang up with requests under way, and connect anew. The
-    /// operator invalidates a copy in whatever state the pair is.
+    /// Makes volumes grow often, with applications writing to the new space immediately. Applications also disconnect
+    /// with requests in flight and reconnect, and the operator invalidates a copy in any state.
     fn make_restless(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x7e57_1e55));
         (self.is_restless, self.speaks_nbd) = (true, true);
@@ -272,8 +274,8 @@ impl Profile {
         }
     }
 
-    /// Nodes are parted and promoted often. Policies decide, but none that changes data under applications; and in every second
-    /// world the operator says `--discard-my-data` without looking whether there is anything to decide.
+    /// Makes disconnects and promotions frequent, with split-brain policies that never change data under applications.
+    /// In half of the runs, the operator also uses `--discard-my-data` without checking for a split brain.
     fn invite_split_brains(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x5b11_7b2a));
         for fault in [Fault::Reckless, Fault::Disconnect, Fault::Switch] {
@@ -296,7 +298,7 @@ impl Profile {
         self.discards_blindly = rng.coin();
     }
 
-    /// Whether a policy may decide against a side that has answered writes.
+    /// True if a split-brain policy may discard acknowledged writes.
     pub(crate) fn may_discard_changes(&self) -> bool {
         let [none, one, _] = self.peer.after_split_brain;
         let spares = matches!(none, AfterSplitBrain::Disconnect | AfterSplitBrain::DiscardZeroChanges);
@@ -315,7 +317,7 @@ impl Profile {
         }
     }
 
-    /// One that is no storm.
+    /// Generates an ordinary profile, never a high-fault one.
     pub(crate) fn draw(seed: u64) -> Self {
         Self::of_kind(seed, false)
     }
@@ -329,7 +331,7 @@ impl Profile {
         let mebibytes = if large {
             rng.within(320, 480)
         } else if born_in_sync {
-            // What a world costs is mostly its full resyncs, and small ones show the same.
+            // Full resyncs dominate the run time, and small ones find the same bugs.
             rng.spread(1, 40)
         } else {
             rng.spread(1, 5)
@@ -382,7 +384,8 @@ impl Profile {
         profile
     }
 
-    /// Little data and little load, so that the time goes into what faults bring about; and many of those, one on the heels of another.
+    /// Makes this a high-fault run: many faults in quick succession, with little data and load so that the time goes
+    /// into fault handling.
     fn make_storm(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x0570_4300));
         self.device_bytes.iter_mut().for_each(|bytes| *bytes = (256 << 10) + rng.below(8) * 512);
@@ -397,7 +400,8 @@ impl Profile {
         self.draw_some(0x0570_4301, &Fault::ANYWHERE.map(|fault| (fault, chance)));
     }
 
-    /// What was added since, from a stream of its own, so that a seed stays the world that it was.
+    /// Draws further parameters from separate random streams, so that adding one does not change the rest of a seed's
+    /// profile.
     fn draw_later_additions(&mut self) {
         self.draw_some(0x0f01_1000, &[(Fault::Pause, 400), (Fault::DiskFull, 150), (Fault::Meddle, 300)]);
         self.wire.segment_max = *Rng::new(mix(self.seed ^ 0x5e63_e270)).pick(&[0, 1500, 9000, 9000]);
@@ -407,19 +411,19 @@ impl Profile {
             let device_bytes = rng.within(17, 60) * 4096;
             self.external = Some(ExternalMetadata { device_bytes, disks: [draw_disk(rng), draw_disk(rng)] });
             self.volume.placement = Placement::FlexibleExternal;
-            // The last block may be a part of one now.
+            // The volume may now end in a partial block.
             self.load.hot.push(self.layout(0).usable_sectors - 1);
         }
         self.other_pace = rng.chance(200).then(|| draw_pace(rng));
         if rng.chance(150) {
             self.features = rng.below(16) as u32;
         }
-        // Each block of a verify is some ten events: seldom, and not of much.
+        // A verify costs about ten events per block, so run it rarely and only on small volumes.
         let is_small = self.device_bytes.iter().sum::<u64>() <= 16 << 20;
         let every = (is_small && rng.chance(150)).then(|| rng.spread(3 * SECOND, 10 * SECOND));
-        // A block that cannot be read is marked, and where the disk stays nothing takes that mark away.
+        // A verify marks unreadable blocks, and nothing clears them while the disk stays attached.
         let keeps_bad_disks = self.volume.on_io_error == OnIoError::PassOn && self.has_disk_errors();
-        // Elsewhere a verify could not be ended before the world does.
+        // With other protocol versions, a verify cannot be stopped before the run ends.
         let ends_early = self.peer.version_max >= 97 && self.peer.version_max != 100;
         self.verifies = every.filter(|_| ends_early && !keeps_bad_disks);
         if self.verifies.is_some() {
@@ -443,13 +447,14 @@ impl Profile {
         if self.has(Fault::BitRot) || self.has(Fault::Misdirected) {
             self.peer.verify_alg = "crc32c".into();
         }
-        // Each may end in a full resync, and in new metadata for a disk of the first size.
+        // Each of these can cause a full resync, and creates metadata for the disk's original size.
         if self.device_bytes[0] >> 20 <= FULL_SYNC_MEBIBYTES_MAX && self.grows.is_none() {
             self.draw_some(0x5a9e_d15c, &[(Fault::Replace, 200), (Fault::Restore, 200), (Fault::Force, 150)]);
         }
     }
 
-    /// After a crash a large volume resyncs hundreds of MiB: in small pieces that takes the time of a hundred other worlds.
+    /// Makes resyncs use large requests. After a crash, a large volume resyncs hundreds of MiB, which in small pieces
+    /// takes as long as a hundred other runs.
     fn resync_in_bulk(&mut self) {
         (self.peer.csums, self.peer.integrity, self.other_pace) = (None, None, None);
         (self.wire.window, self.wire.piece_max) = (self.wire.window.max(2 << 20), 1 << 20);
@@ -458,7 +463,7 @@ impl Profile {
         self.peer.buffers_max = 8000;
     }
 
-    /// Each of these in so many of 1000 worlds.
+    /// Enables each of `faults` with its probability per 1000, using the random stream `stream`.
     fn draw_some(&mut self, stream: u64, faults: &[(Fault, u64)]) {
         let rng = &mut Rng::new(mix(self.seed ^ stream));
         for &(fault, chance) in faults {
@@ -467,7 +472,7 @@ impl Profile {
         }
     }
 
-    /// Who is read, and how a resync asks for what may be empty.
+    /// Draws the read-balancing policy, the resync discard granularity and `csums-after-crash-only`.
     fn draw_balance(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0xba1a_9ce0));
         if rng.chance(250) {
@@ -480,14 +485,14 @@ impl Profile {
             self.volume.read_balancing = *rng.pick(&policies);
         }
         if rng.chance(300) {
-            // A resync asks for each such piece by itself.
+            // A resync sends one request per granule, so avoid small granules on larger volumes.
             let least = if self.device_bytes[0] >> 20 <= 1 { 0 } else { 2 };
             self.volume.discard_granularity = *rng.pick(&[8192, 10 << 10, 64 << 10, 1 << 20][least..]);
         }
         self.peer.csums_after_crash_only = rng.coin();
     }
 
-    /// Most worlds with protocol A pull ahead, of little.
+    /// Enables `pull-ahead` with low thresholds in most protocol A runs.
     fn draw_congestion(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0xc09e_5710));
         if self.protocol != ReplicationProtocol::A || !rng.chance(700) {
@@ -500,7 +505,8 @@ impl Profile {
         };
     }
 
-    /// Handlers that know nothing: what they say is true by chance, as in a cluster without fence devices.
+    /// Draws a fencing policy and handlers. The handlers' results ignore the real state, as in a cluster without fence
+    /// devices.
     fn draw_fencing(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0xfe4c_e000));
         if !rng.chance(300) {
@@ -520,7 +526,7 @@ impl Profile {
         }
     }
 
-    /// A calm world of a given kind, for stories.
+    /// Returns a profile without faults or load, for scripted scenarios.
     pub(crate) fn calm(seed: u64, mebibytes: u64, born_in_sync: bool) -> Self {
         let mut profile = Self::draw(seed);
         profile.device_bytes = vec![mebibytes << 20];
@@ -540,7 +546,8 @@ impl Profile {
         profile
     }
 
-    /// A calm world of two nodes that are fast, patient and configured as most are: only the seed's small decisions differ.
+    /// Returns a fault-free profile with fast nodes, long timeouts and typical settings. The seed affects only minor
+    /// choices.
     pub(crate) fn plain(seed: u64, mebibytes: u64) -> Self {
         let mut profile = Self::calm(seed, mebibytes, true);
         let manner = || DiskManner { latency_min: 100 * MICROSECOND, latency_max: 300 * MICROSECOND, tail: 0 };
@@ -589,7 +596,7 @@ impl Profile {
         profile
     }
 
-    /// What a node's configuration says of the resync controller.
+    /// Sets a node's resync controller settings.
     pub(crate) fn own_pace(&mut self, node: usize, pace: ResyncSettings) {
         if node == 0 {
             self.volume.resync = pace;
@@ -606,13 +613,13 @@ impl Profile {
         Fault::DISK_ERRORS.iter().any(|&fault| self.has(fault))
     }
 
-    /// A volume as large as both nodes' disks can hold it.
+    /// Returns the layout of the largest volume that fits on both nodes' disks.
     pub(crate) fn layout(&self, volume: usize) -> Layout {
         let [first, second] = [0, 1].map(|node| self.own_layout(node, volume));
         if second.usable_sectors < first.usable_sectors { second } else { first }
     }
 
-    /// What a node's disk would hold by itself.
+    /// Returns the layout that a node's disk would have on its own.
     pub(crate) fn own_layout(&self, node: usize, volume: usize) -> Layout {
         let data_bytes = self.data_bytes(node, volume);
         match &self.external {
@@ -641,7 +648,7 @@ impl Profile {
         if self.external.is_some() { self.device_bytes.len() + volume } else { volume }
     }
 
-    /// How one of a node's devices behaves.
+    /// Returns the latency distribution of one of a node's devices.
     pub(crate) fn manner(&self, node: usize, device: usize) -> &DiskManner {
         match &self.external {
             Some(external) if device >= self.device_bytes.len() => &external.disks[node],
@@ -649,7 +656,7 @@ impl Profile {
         }
     }
 
-    /// What the configuration says to one node; `life` counts its processes.
+    /// Returns a node's replica settings. `life` is the incarnation of its process.
     pub(crate) fn settings(&self, node: usize, life: u32) -> Settings {
         let mut seed = [0; 32];
         for (index, chunk) in seed.chunks_mut(8).enumerate() {
@@ -687,7 +694,7 @@ impl Profile {
         }
     }
 
-    /// Writes are answered before the peer has stored them.
+    /// True if writes are acknowledged before the peer has stored them (protocols A and B).
     pub(crate) fn is_asynchronous(&self) -> bool {
         self.protocol != ReplicationProtocol::C
     }
@@ -765,7 +772,7 @@ fn draw_wire(device_bytes: u64, rng: &mut Rng) -> Wire {
         latency_max: latency_min * rng.within(1, 5),
         bandwidth: rng.spread(20_000, 1_000_000),
         window: rng.spread(32 << 10, 4 << 20),
-        // Some pieces are cut short in any world; more cuts within a payload cost much and show little.
+        // Every run splits some pieces. More splits within a payload cost much and find little.
         piece_max: if rng.chance(100) { rng.spread(1 << 10, 256 << 10).max(device_bytes / 500) } else { 1 << 20 },
         segment_max: 0,
         taking: rng.spread(latency_min / 16, latency_min * 4),

@@ -1,12 +1,12 @@
-//! The rules of generations in every order of events, by `stateright`.
+//! Model-checks the generation rules in every order of events, with `stateright`.
 //!
-//! Comparing, deciding and rotating are the product's own functions (`generation`). *When* they are called is told a second time here, in
-//! steps of which each is durable at once. A resource has one peer, so the third node is one that takes the second one's place and gives it
-//! back: blank at first, and old when it returns.
+//! Comparing, deciding and rotating use the production functions (`generation`). *When* they are called is modelled
+//! separately here, in steps that are each immediately durable. A resource has one peer, so the third node swaps places
+//! with the second: it is blank at first, and stale when it returns.
 //!
-//! Each write has a block of its own, so a disk's data is a set of writes, and so is its bitmap.
+//! Each write has its own block, so a disk's data and its bitmap are both sets of writes.
 //!
-//! Not here: caches, packets, disks that fail, the manager.
+//! The model has no caches, packets, disk failures or cluster manager.
 
 use shimai::generation::{self, Context, Decision, HistoryRules, Outcome, Policies, RefuseReason, Tuple};
 use shimai::model::generation_id::{GenerationId, GenerationSet};
@@ -15,10 +15,10 @@ use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::runner::setting;
 
-/// With the shorter history, which is all that a peer is shown of either format.
+/// The v08 rules, whose shorter history is all that a peer sees with either metadata format.
 const RULES: HistoryRules = HistoryRules::V08;
 
-/// A bit for each write: one for either side of a split brain.
+/// A set of writes, with one bit each. Two writes allow one on each side of a split brain.
 type Blocks = u8;
 const ALL: Blocks = 0b11;
 
@@ -31,23 +31,23 @@ struct Node {
     data: Blocks,
     dirty: Blocks,
     is_consistent: bool,
-    /// It has agreed to become a target.
+    /// True if the node has agreed to become a resync target.
     is_outdated: bool,
     has_crashed: bool,
     is_primary: bool,
-    /// The peer may have our current generation, though our bitmap counts from another one.
+    /// True if the peer may have this node's current generation, although the bitmap is based on another.
     target_may_be_done: bool,
-    /// For the laws only: it was Primary without a peer since it was last made equal to one.
+    /// For the invariants only: the node was Primary without a peer since it was last in sync.
     was_alone: bool,
 }
 
-/// How far a resync is.
+/// The stage of a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Stage {
     Decided,
-    /// The source has written its id.
+    /// The source has written the resync ID.
     Named,
-    /// So has the target.
+    /// The target has written the resync ID too.
     Running,
     TargetDone,
 }
@@ -58,7 +58,7 @@ struct Resync {
     stage: Stage,
     /// The source's generations as the target knows them.
     told: Ids,
-    /// Named between equal generations, and the target has asked for nothing yet.
+    /// True if the resync started between equal generations, and the target has requested nothing yet.
     is_unheard: bool,
 }
 
@@ -71,19 +71,20 @@ enum Link {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct State {
-    /// The last one is switched off.
+    /// The three nodes. The last one is switched off.
     nodes: [Node; 3],
     link: Link,
     written: Blocks,
-    /// Writes that nobody has given up.
+    /// The acknowledged writes that have not been deliberately discarded.
     acknowledged: Blocks,
     faults: u64,
     has_swapped: bool,
-    /// For the laws only: a source has taken back a resync that its target had begun, which costs a full one.
+    /// For the invariants only: a source has rolled back a resync that its target had started, which causes a full
+    /// resync.
     took_back: bool,
-    /// The last step was a handshake that was refused.
+    /// The reason, if the last step was a refused handshake.
     refusal: Option<Refusal>,
-    /// A law that a step has broken.
+    /// The invariant that a step has violated, if any.
     broken: Option<&'static str>,
 }
 
@@ -98,20 +99,20 @@ enum Step {
     Promote(usize),
     Demote(usize),
     Write(usize),
-    /// With a write under way that has reached this node's disk only.
+    /// A node crashes. The second field is the only node whose disk a write in flight reached, if any.
     Crash(usize, Option<usize>),
     Cut,
-    /// With `--discard-my-data` on this node.
+    /// The nodes connect, with `--discard-my-data` on the given node, if any.
     Connect(Option<usize>),
-    /// The resync does the next thing.
+    /// The resync advances by one step.
     Sync,
-    /// The second node and the third one change places; whether `invalidate` is typed on the one that comes.
+    /// The second and third nodes swap places. With `invalidates`, the incoming node is invalidated.
     Swap {
         invalidates: bool,
     },
 }
 
-/// Ids in a state: those of three nodes, and what one has told.
+/// The maximum number of IDs in a state: four each for three nodes and for `Resync::told`.
 const NAMES_MAX: usize = 16;
 
 const fn name(place: usize) -> u64 {
@@ -126,7 +127,7 @@ fn ids(tuple: &Tuple) -> Ids {
     [tuple.current, tuple.bitmap, tuple.history[0], tuple.history[1]]
 }
 
-/// The lowest of these, if any.
+/// Returns the lowest block in `blocks`, or the empty set.
 fn first(blocks: Blocks) -> Blocks {
     blocks & blocks.wrapping_neg()
 }
@@ -188,8 +189,8 @@ impl State {
         self
     }
 
-    /// Ids are random, so states that differ in nothing else are one: they get names in the order in which they stand. What was added to
-    /// an id for a resync stays.
+    /// Renumbers the IDs in order of appearance, so that states that differ only in random IDs are equal. Resync
+    /// offsets are preserved.
     fn rename(&mut self) {
         let told = if let Link::Syncing(resync) = &mut self.link { &mut resync.told[..] } else { &mut [] };
         let mut seen = Vec::with_capacity(NAMES_MAX);
@@ -240,14 +241,14 @@ impl State {
             let block = first(!self.written);
             self.written |= block;
             self.nodes[reached].data |= block;
-            // By the activity log.
+            // The activity log marks the block.
             self.nodes[node].dirty |= block;
         }
         self.nodes[node].restart();
         self.part(&[1 - node]);
     }
 
-    /// These nodes notice that the connection is gone.
+    /// Ends the connection, and lets `survivors` react to that.
     fn part(&mut self, survivors: &[usize]) {
         let link = std::mem::replace(&mut self.link, Link::Apart);
         for &node in survivors.iter().filter(|_| link != Link::Apart) {
@@ -316,7 +317,7 @@ impl State {
         if lost != 0 && before[target].is_consistent && loser != Some(target) {
             self.broken = Some("G4");
         }
-        // Without a swap, only a resync that was cut off leaves a disk inconsistent.
+        // Without a swap, only an interrupted resync leaves a disk Inconsistent.
         if !self.has_swapped
             && (!before[source].is_consistent || !before[target].is_consistent && full && !self.took_back)
         {
@@ -351,7 +352,7 @@ impl State {
         }
     }
 
-    /// What an operator comes to who demotes both, connects them, and gives one side up if there is a split brain.
+    /// Returns the state after an operator demotes both nodes, connects them, and discards one side of any split brain.
     fn healed(self) -> Self {
         let steps = [Step::Demote(0), Step::Demote(1), Step::Connect(None), Step::Connect(Some(1))];
         steps
@@ -362,7 +363,7 @@ impl State {
 }
 
 impl Resync {
-    /// The next stage; `None` when it is over.
+    /// Performs one resync step. Returns the next stage, or `None` when the resync has finished.
     fn advance(&mut self, source: &mut Node, target: &mut Node) -> Option<Stage> {
         let (mut told, theirs, block) = (tuple(self.told), target.ids[0], first(source.dirty | target.dirty));
         match self.stage {
@@ -400,9 +401,9 @@ impl Resync {
 }
 
 struct Protocol {
-    /// How the third node comes, if there is one.
+    /// The step that swaps in the third node, if the model has one.
     swap: Option<Step>,
-    /// Crashes, cuts and swaps in one history.
+    /// The maximum number of crashes, cuts and swaps in one history.
     faults_max: u64,
 }
 
@@ -441,7 +442,7 @@ impl Model for Protocol {
     }
 
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
-        // A fault that changes nothing leads to nothing new.
+        // Prune steps that change nothing but the fault count.
         Some(state.after(step))
             .filter(|next| next.faults <= self.faults_max && State { faults: state.faults, ..*next } != *state)
     }
@@ -463,7 +464,7 @@ impl Model for Protocol {
             }),
             always("G1 lonely writes have a generation of their own", |_, it| it.broken != Some("G1")),
             always("G2 a split brain is told when both have written", |_, it| it.broken != Some("G2")),
-            // A node that returns may have been forgotten: the history is short.
+            // A returning node's generation may have dropped out of the short history.
             always("G2 no false split brain", |_, it| {
                 it.refusal != Some(Refusal::SplitBrain)
                     || it.has_swapped
@@ -506,7 +507,7 @@ fn so_do_three_if_the_one_that_returns_is_invalidated() {
     explore(Some(Step::Swap { invalidates: true })).assert_properties();
 }
 
-/// A limit of generations for one peer, which the manual names. It also shows that the model can fail.
+/// This is a documented limit of generations for a single peer. It also shows that the model can fail.
 #[test]
 fn a_node_that_returns_as_it_was_breaks_them() {
     let mut found = explore(Some(Step::Swap { invalidates: false })).discoveries().into_iter();

@@ -1,12 +1,12 @@
-//! Everything random, from one seed: xoshiro256** begun by splitmix64.
+//! The simulator's random numbers: xoshiro256**, seeded through splitmix64.
 //!
-//! Streams are forked by name, so that switching one kind of fault off leaves the draws of the others alone.
+//! Streams are forked by tag, so that disabling one kind of fault does not change the numbers that the others draw.
 
 /// A stream of random numbers.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng([u64; 4]);
 
-/// One step of splitmix64: also a fair hash of a number.
+/// One step of splitmix64, which also serves as a hash function.
 pub(crate) fn mix(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -40,17 +40,17 @@ impl Rng {
         result
     }
 
-    /// `0..limit`; 0 if the limit is 0.
+    /// Returns a number in `0..limit`, or 0 if `limit` is 0.
     pub(crate) fn below(&mut self, limit: u64) -> u64 {
         if limit == 0 { 0 } else { ((u128::from(self.next()) * u128::from(limit)) >> 64) as u64 }
     }
 
-    /// `low..=high`.
+    /// Returns a number in `low..=high`.
     pub(crate) fn within(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// Between the two, with small values as frequent as large ones in proportion (for durations).
+    /// Returns a roughly log-uniform number in `low..=high`, for durations.
     pub(crate) fn spread(&mut self, low: u64, high: u64) -> u64 {
         let octaves = (high.max(1) / low.max(1)).max(1).ilog2();
         let octave = self.below(u64::from(octaves) + 1) as u32;
