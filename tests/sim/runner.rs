@@ -1,7 +1,7 @@
-//! Runs seeds, on all processors; tells what was tried; shrinks what fails.
+//! Runs seeds on all processors, reports statistics and shrinks failures.
 //!
-//! `SHIMAI_SIM_SEEDS=N` how many seeds, `SHIMAI_SIM_SECONDS=S` for how long at most, `SHIMAI_SIM_BASE=B` from which on,
-//! `SHIMAI_SIM_SEED=X` one seed with its timeline.
+//! `SHIMAI_SIM_SEEDS=N` sets the number of seeds, `SHIMAI_SIM_SECONDS=S` a time limit and `SHIMAI_SIM_BASE=B` the first
+//! seed. `SHIMAI_SIM_SEED=X` runs one seed and prints its timeline.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,14 +21,14 @@ use crate::profile::{
 use crate::rng::mix;
 use crate::world::{Failure, Happening, KINDS, World};
 
-/// Longest healing: everything must be whole by then.
+/// The time limit for recovery after the last fault.
 const HEALING_MAX: u64 = 300 * SECOND;
-/// Events in one seed: more means that something spins.
+/// The event limit per seed. More events indicate a livelock.
 const EVENTS_MAX: u64 = 1_000_000;
 /// Lines of the timeline that a failure prints.
 const TAIL: usize = 120;
 
-/// What became of a seed.
+/// The result of one simulation run.
 pub(crate) struct Outcome {
     pub(crate) failure: Option<Failure>,
     pub(crate) hash: u64,
@@ -39,13 +39,14 @@ pub(crate) struct Outcome {
 }
 
 std::thread_local! {
-    /// Where this thread's last panic was.
+    /// The source location of this thread's last panic.
     static PANICKED_AT: RefCell<String> = const { RefCell::new(String::new()) };
-    /// Whether this thread is inside a world.
+    /// True while this thread runs a simulation under `guarded`.
     static IS_GUARDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Panics inside a world are results; only their place is noted.
+/// Installs a panic hook that only records the location of panics inside a simulation, because they are reported as
+/// failures.
 fn hear_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -60,7 +61,7 @@ fn hear_panics() {
     });
 }
 
-/// Both phases of a world.
+/// Runs one simulation: the fault phase, then recovery.
 pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
     let mut world = World::new(profile, verbose);
     let panic = guarded(|| {
@@ -70,7 +71,7 @@ pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
     Outcome::of(world, panic)
 }
 
-/// A panic as a failure like any other.
+/// Runs `work`, and converts a panic into a `Failure`.
 pub(crate) fn guarded(work: impl FnOnce()) -> Option<Failure> {
     hear_panics();
     IS_GUARDED.set(true);
@@ -97,7 +98,7 @@ fn live(world: &mut World) {
     while world.step(horizon) && within_events(world) {}
 }
 
-/// Nodes, operator, applications and checks are set going, and whatever `faults` does.
+/// Schedules the start of the nodes, operator, applications and checks, and calls `faults` to schedule the faults.
 pub(crate) fn begin_with(world: &mut World, faults: fn(&mut World)) {
     for node in 0..2 {
         let delay = world.rng.operator.spread(1, 100 * MILLISECOND);
@@ -109,7 +110,7 @@ pub(crate) fn begin_with(world: &mut World, faults: fn(&mut World)) {
     world.begin_checks();
 }
 
-/// Faults stop; everything must become whole.
+/// Runs the recovery phase: stops the faults, waits until the pair is in sync and idle, and runs the final checks.
 pub(crate) fn heal(world: &mut World) {
     if world.failure.is_some() {
         return;
@@ -165,7 +166,7 @@ impl World {
         while !self.is_whole() && self.step(deadline) {}
     }
 
-    /// Both connected and good, nobody waits for anything.
+    /// True if both nodes are connected and in sync, with no pending request, command or I/O.
     pub(crate) fn is_whole(&self) -> bool {
         self.client.outstanding.is_empty()
             && self.operator.is_answered()
@@ -180,19 +181,19 @@ impl World {
     }
 }
 
-/// Seeds and what became of them, together.
+/// The combined results of many seeds.
 #[derive(Default)]
 pub(crate) struct Totals {
     pub(crate) seeds: u64,
     events: u64,
     virtual_time: u64,
     counts: BTreeMap<String, u64>,
-    /// What all these worlds did, as one number: equal before and after a change that should change nothing.
+    /// A hash over all runs, which must stay the same across a change that should not affect behaviour.
     trace: u64,
     pub(crate) failures: Vec<(u64, Failure)>,
 }
 
-/// A number from the environment.
+/// Reads a number from an environment variable.
 pub(crate) fn setting(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().and_then(|text| text.parse().ok())
 }
@@ -202,7 +203,7 @@ pub(crate) fn run_many(base: u64, seeds: u64, draw: fn(u64) -> Profile, failures
     run_each(base, seeds, |seed| run(draw(seed), false), failures_max)
 }
 
-/// The same with any kind of world.
+/// Like `run_many`, with any function that runs a seed.
 pub(crate) fn run_each(base: u64, seeds: u64, run: impl Fn(u64) -> Outcome + Sync, failures_max: usize) -> Totals {
     let next = AtomicU64::new(base);
     let totals = Mutex::new(Totals::default());
@@ -277,7 +278,7 @@ impl Totals {
     }
 }
 
-/// Prints how one seed went; with a failure, the end of its timeline and a smaller form of it.
+/// Runs one seed and prints its timeline, or only the end of it. On a failure, also prints a shrunk run.
 pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
     let seed = profile.seed;
     println!("{profile:?}");
@@ -302,7 +303,7 @@ fn print_end(timeline: &[String], lines: usize) {
     timeline[timeline.len().saturating_sub(lines)..].iter().for_each(|line| println!("{line}"));
 }
 
-/// Faults off one by one, then a shorter horizon, as long as something fails.
+/// Shrinks a failing profile: disables faults one by one, then shortens the horizon, as long as the run still fails.
 fn shrink(mut profile: Profile, mut failure: Failure) -> (Profile, Failure) {
     for fault in profile.faults.clone().into_keys() {
         let mut smaller = profile.clone();
@@ -347,7 +348,7 @@ fn seeds_hold_every_law() {
     }
 }
 
-/// The first worlds of a kind, in which what `matters` there must happen so often in a hundred.
+/// Runs the first seeds of a range. The counter `matters` must exceed `percent` per hundred runs.
 fn try_kind(first: u64, matters: &str, percent: u64) {
     let seeds = if cfg!(debug_assertions) { 30 } else { 400 };
     let totals = run_many(first, seeds, Profile::of, 1);
@@ -384,7 +385,7 @@ fn worlds_with_checkpoints_and_delayed_barriers_hold_every_law() {
     try_kind(FIRST_AMONG_OURS, "checks: the peer's checkpoint", 100);
 }
 
-/// A law whose exceptions have swallowed it fails nothing.
+/// An invariant whose exemptions always apply could never fail.
 #[test]
 fn laws_with_many_exceptions_are_still_judged_often() {
     let totals = run_many(1, 60, Profile::of, 1);

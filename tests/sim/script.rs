@@ -1,20 +1,21 @@
-//! A world whose faults come when bytes say so: what the fuzzer drives (`sim_from_bytes`).
+//! A simulation whose faults are scripted by input bytes, for the fuzzer (`sim_from_bytes`).
 //!
 //! ```text
-//!   | seed (8) | step | step | …        step: | what (1) | happenings before it (1) | its own seed (1) |
+//!   | seed (8) | step | step | …        step: | action (1) | events before it (1) | its own seed (1) |
 //! ```
 //!
-//! The seed draws the profile, and with it which faults there are. Counted in happenings, a fault lands between any two of them.
+//! The seed generates the profile, which determines the available faults. Delays count events, so a fault can land
+//! between any two.
 
 use crate::profile::{Fault, Profile};
 use crate::rng::Rng;
 use crate::runner::{Outcome, begin_with, guarded, heal, within_events};
 use crate::world::World;
 
-/// More would only make a try slow.
+/// The step limit. More would only slow the fuzzer down.
 const STEPS_MAX: usize = 64;
 
-/// Both phases; `None` if there is not even a seed.
+/// Runs the script and then the recovery phase. Returns `None` if `input` is too short for a seed.
 pub(crate) fn play(input: &[u8], verbose: bool) -> Option<Outcome> {
     let (seed, steps) = input.split_first_chunk()?;
     let profile = Profile { ambush: 0, ..Profile::draw(u64::from_le_bytes(*seed)) };
@@ -37,7 +38,7 @@ pub(crate) fn play(input: &[u8], verbose: bool) -> Option<Outcome> {
     Some(Outcome::of(world, panic))
 }
 
-/// `SHIMAI_SIM_INPUT=FILE`: what the fuzzer has found, with its timeline.
+/// Replays the fuzzer input in `SHIMAI_SIM_INPUT=FILE`, and prints its timeline.
 #[test]
 fn one_input() {
     let Some(path) = std::env::var_os("SHIMAI_SIM_INPUT") else { return };
@@ -50,7 +51,7 @@ fn one_input() {
 fn random_scripts_hold_every_law() {
     let script = |seed: u64| {
         let mut rng = Rng::new(seed);
-        // With longer waits most worlds would be over before their scripts.
+        // With longer waits, most runs would end before their scripts.
         let steps = (0..30).flat_map(|_| [256, 64, 256].map(|end| rng.below(end) as u8));
         let input: Vec<u8> = seed.to_le_bytes().into_iter().chain(steps).collect();
         play(&input, false).expect("it has a seed")

@@ -1,10 +1,14 @@
-//! Laws about two whole disks: what differs must be known to differ, now and after any power loss.
+//! Invariants over both whole disks: every difference must be tracked, now and after any power loss.
 //!
-//! D4 each differing block is dirty somewhere · D5 connected, good and idle means identical · G1, G4 a promotion of the other
-//! side must not make exclusive writes vanish silently · G2 no false split brain · G5 "no sync" means identical · M1 metadata
-//! survives · W1 `why` has a way out.
+//! - D4: each differing block is dirty on some node.
+//! - D5: connected, UpToDate and idle copies are identical.
+//! - G1, G4: promoting the other node must not silently lose exclusive writes.
+//! - G2: no false split brain.
+//! - G5: "no resync" implies identical disks.
+//! - M1: the metadata survives.
+//! - W1: `why` suggests a remedy.
 //!
-//! A *fork* is a copy of both disks whose power fails at once; it costs the world nothing.
+//! A *fork* is a copy of both disks with a simulated power loss. It does not affect the run.
 
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::why::explain;
@@ -16,9 +20,9 @@ use crate::profile::name;
 use crate::rng::Rng;
 use crate::world::{Failure, Happening, World};
 
-/// Attempts to check live copies, per phase of the world.
+/// The number of checks of the live copies in the fault phase.
 const CHECKS: u64 = 24;
-/// States of a disk that end by themselves.
+/// The transient disk states, which end without an operator.
 const PASSING: [DiskState; 3] = [DiskState::Attaching, DiskState::Negotiating, DiskState::Failed];
 /// Forks per seed.
 const FORKS: u64 = 16;
@@ -46,10 +50,10 @@ impl World {
         (0..self.volumes()).for_each(|volume| self.check_copies(volume));
     }
 
-    /// Laws D4 and D5 of nodes that are connected.
+    /// Checks D4 and D5 on connected nodes.
     pub(crate) fn check_copies(&mut self, volume: usize) {
         if !self.profile.is_managed && (0..2).any(|node| self.has_weak_disk(node) && self.is_paused(node)) {
-            // It has not heard yet what its disk has done.
+            // The paused node has not processed its disk's completions yet.
             return;
         }
         let [Some(a), Some(b)] = [0, 1].map(|node| self.facts(node, volume)) else { return };
@@ -60,14 +64,14 @@ impl World {
         }
     }
 
-    /// What `why` tells an operator of a node to type.
+    /// Returns the commands that `why` suggests on a node.
     pub(crate) fn advice(&self, node: usize) -> Vec<String> {
         let Some(process) = &self.nodes[node].process else { return Vec::new() };
         let status = process.resource.status(self.nodes[node].clock.read(self.now));
         explain(&status).into_iter().filter_map(|explanation| explanation.command).collect()
     }
 
-    /// Law W1: where nothing changes by itself, and not all is well, `why` names a command.
+    /// W1: checks that `why` suggests a command in every unhealthy state that does not resolve itself.
     fn check_why(&mut self, node: usize) {
         let rests = |facts: Facts| {
             let is_good = facts.disk == DiskState::UpToDate && facts.peer_disk == DiskState::UpToDate;
@@ -85,7 +89,7 @@ impl World {
         }
     }
 
-    /// Law W1: what the operator has to do to get on is what `why` tells on one of the nodes, in one of these words.
+    /// W1: checks that `why` on some node suggests the command that the operator needs, which contains one of `words`.
     pub(crate) fn check_advice(&mut self, words: &[&str]) {
         self.count("checks: the way out that is taken");
         let advice = [0, 1].map(|node| self.advice(node)).concat();
@@ -95,7 +99,7 @@ impl World {
         }
     }
 
-    /// Blocks that differ and that nobody is working on.
+    /// Returns the blocks that differ and have no write in flight.
     fn differing(&self, volume: usize) -> Vec<u64> {
         let usable = self.layouts[volume].usable_sectors;
         let [a, b] = [0, 1].map(|node| &self.nodes[node].disks[volume].view);
@@ -123,8 +127,7 @@ impl World {
         };
         let missed = self.differing(volume).into_iter().find(|&block| !is_marked(self, block));
         if let Some(block) = missed {
-            // While a disk is being attached its activity log has not been applied.
-            // Nor has it been compared with one that is new.
+            // During an attach, the activity log has not been applied yet. A new disk has not been compared yet either.
             let is_new = self.oracle.copies[volume].iter().any(|copy| copy.is_new);
             let is_known = |it: Facts| {
                 it.disk >= DiskState::Negotiating && !(is_new && it.connection == ConnectionState::Connected)
@@ -249,7 +252,7 @@ impl World {
         Ok(())
     }
 
-    /// The end of the world: everything is whole, stable and forgotten.
+    /// Runs the final checks: both copies are identical and durable, with nothing dirty or pending.
     pub(crate) fn check_end(&mut self) {
         (0..2).for_each(|node| self.check_checkpoints(node));
         self.check_snapshots();
@@ -268,10 +271,10 @@ impl World {
             }
             for (node, mut facts) in [(0, a), (1, b)] {
                 if self.watch.grows[volume] {
-                    // What is added at a handshake that finds nothing to sync stays marked.
+                    // Space added in a handshake that finds nothing to resync stays marked.
                     facts.dirty = Some(self.dirty_in_old_part(node, volume));
                 }
-                // A handshake that finds nothing to sync keeps bits that a crash or a cut-off invalidation left behind.
+                // A handshake that finds nothing to resync keeps the bits from a crash or an interrupted invalidation.
                 if facts.dirty != Some(0) && self.watch.resynced[volume] {
                     self.fail("G5", format!("{} has {:?} dirty blocks at the end", name(node), facts.dirty));
                 }
@@ -295,7 +298,7 @@ impl World {
         blocks.filter(|&block| is_dirty(&process.resource, volume, block)).count() as u64
     }
 
-    /// Every sector of both copies holds what applications were promised.
+    /// Checks that every sector of both copies holds a legal value.
     fn check_nothing_lost(&mut self, volume: usize) {
         if self.excuse_forced_inconsistent() {
             return;

@@ -1,10 +1,11 @@
-//! The engine's part of snapshots: stores that keep what a resync is going to discard; and the law about them.
+//! Simulates the engine's stores for undo snapshots, which save the data that a resync will overwrite, and checks their
+//! invariant.
 //!
-//! A store forgets nothing that it has confirmed. What is on its way when the process or the host dies is there afterwards or
-//! not, from some point on not. In some seeds there is little room.
+//! A store keeps everything that it has confirmed. If the process or host dies, a random prefix of the operations in
+//! flight takes effect. Some seeds have little space.
 //!
-//! Law U1: as long as a snapshot is whole, what it holds together with what was not overwritten since is the disk as it was
-//! when the snapshot was sealed.
+//! Invariant U1: while a snapshot is complete, its saved blocks together with the blocks not overwritten since equal
+//! the disk at the time of sealing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,11 +27,11 @@ pub(crate) struct Store {
     marks: Vec<DiskMark>,
     pub(crate) is_sealed: bool,
     pub(crate) saved: BTreeMap<u64, Bytes>,
-    /// The disk when it was sealed.
+    /// The disk's contents when the snapshot was sealed.
     expected: Contents,
 }
 
-/// An operation on its way.
+/// A store operation in flight.
 #[derive(Debug)]
 struct Job {
     number: u64,
@@ -48,21 +49,21 @@ pub(crate) struct Stores {
     jobs: VecDeque<Job>,
     begun: u64,
     last_end: u64,
-    /// Blocks that there is room for.
+    /// The capacity in blocks, or `None` for no limit.
     pub(crate) room: Option<u64>,
-    /// Nothing ends before that.
+    /// The time before which no operation completes.
     pub(crate) stalled_until: u64,
 }
 
 impl Stores {
-    /// In some worlds in which things go wrong the state directory is small.
+    /// Creates a host's stores. In some runs with faults, the state directory is small.
     pub(crate) fn new(seed: u64, is_calm: bool) -> Self {
         let draw = mix(seed ^ 0x5570_7265);
         let room = (draw.is_multiple_of(8) && !is_calm).then_some(draw >> 8 & 63);
         Self { room, ..Self::default() }
     }
 
-    /// What was kept of disks that are gone.
+    /// Removes all snapshots, after the disks were replaced.
     pub(crate) fn clear(&mut self) {
         self.stores.clear();
         self.jobs.clear();
@@ -112,7 +113,7 @@ impl Store {
         Ok(out.into())
     }
 
-    /// What the image is, given the disk.
+    /// Returns the snapshot's image: `disk` overlaid with the saved blocks.
     pub(crate) fn image(&self, disk: &Contents) -> Contents {
         let mut image = disk.clone();
         for (block, bytes) in &self.saved {
@@ -152,12 +153,13 @@ impl World {
         let stores = &mut self.nodes[node].stores;
         let Some(place) = stores.jobs.iter().position(|job| job.number == number) else { return };
         if self.nodes[node].process.is_none() {
-            // It is decided when the next process begins.
+            // The job's outcome is decided when the next process starts.
             return;
         }
         let Some(job) = self.nodes[node].stores.jobs.remove(place) else { return };
         if matches!(job.operation, StoreOperation::Save { .. }) && number.is_power_of_two() {
-            // The last moment at which the disk must still have it. A look at each would be most of a world's time.
+            // This is the last moment at which the disk must still have the block. Checking every save would dominate
+            // the run time.
             self.check_snapshots();
         }
         self.finish_store(node, job);
@@ -177,7 +179,7 @@ impl World {
         }
     }
 
-    /// A new process finds what the last one left.
+    /// Reports the snapshots that the previous process left to a new process.
     pub(crate) fn find_snapshots(&mut self, node: usize) {
         let jobs = std::mem::take(&mut self.nodes[node].stores.jobs);
         if !jobs.is_empty() {
@@ -206,7 +208,7 @@ impl World {
         }
     }
 
-    /// Law U1.
+    /// Checks U1 on both nodes.
     pub(crate) fn check_snapshots(&mut self) {
         for node in 0..2 {
             for volume in 0..self.volumes() {

@@ -1,8 +1,9 @@
-//! Somebody who stands at the wire: what becomes of single packets on their way, where that is a matter of the peer's manners
-//! and not of the network's.
+//! A packet filter on the replication link, which simulates differences in a peer's behaviour rather than network
+//! faults.
 //!
-//! A kernel sends some packets in another order than we do, and some that we never send; another version of us offers fewer
-//! features. A machine hands over one packet at a time, so whole packets are held back, become others or are slipped in between.
+//! Kernel DRBD sends some packets in another order than shimai, and some that shimai never sends. Another shimai
+//! version may offer fewer features. A state machine sends one packet at a time, so the filter can hold back, rewrite
+//! or inject whole packets.
 
 use std::collections::BTreeMap;
 
@@ -14,28 +15,28 @@ use shimai::wire::packet::Packet;
 
 use crate::world::World;
 
-/// First bytes of a packet, and the place of its command.
+/// The magic bytes of each header format, with the offset of the command field.
 const MAGICS: [(&[u8], usize); 3] =
     [(&[0x83, 0x74, 0x02, 0x67], 4), (&[0x83, 0x5a], 2), (&[0x86, 0x20, 0xec, 0x20], 6)];
-/// Where P_CONNECTION_FEATURES has its features, behind the header of the oldest form and the lowest version.
+/// The offset of the feature flags in P_CONNECTION_FEATURES, after the oldest header format and the minimum version.
 const FEATURES_AT: usize = 8 + 4;
-/// Where P_PROTOCOL has its flags, behind the header.
+/// The offset of the flags in P_PROTOCOL, relative to the end of the header.
 const PROTOCOL_FLAGS_AT: usize = 16;
 const DRY_RUN: u8 = 2;
 
 /// A head and the payload that follows it.
 type Parts = (Bytes, Option<Bytes>);
 
-/// What is done to packets.
+/// The packet filter's rules, held packets and counters.
 #[derive(Debug)]
 pub(crate) struct Tap {
-    /// No other features are offered, by either node.
+    /// A mask applied to the features that both nodes offer.
     features: u32,
-    /// By that node: kept until they are let go.
+    /// The senders and packet types to hold back until `let_go`.
     pub(crate) held_back: Vec<(usize, Command)>,
-    /// By that node: the first becomes the second, which has the same body.
+    /// Rewrite rules: the sender, a packet type, and its replacement, which has the same body.
     pub(crate) renamed: Vec<(usize, Command, Command)>,
-    /// Both only ask what would become of a connection.
+    /// True to set the dry-run flag in both nodes' handshakes.
     pub(crate) dry_run: bool,
     kept: Vec<(SocketId, Parts)>,
     sent: BTreeMap<(usize, u16), u64>,
@@ -53,7 +54,7 @@ impl Tap {
         }
     }
 
-    /// What goes on its way of a packet.
+    /// Filters an outgoing packet. Returns the packet to send, or `None` if it is held back.
     pub(crate) fn pass(&mut self, node: usize, socket: SocketId, parts: Parts) -> Option<Parts> {
         let (mut head, payload) = parts;
         let Some(at) = MAGICS.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, at)| *at) else {
@@ -83,12 +84,12 @@ impl Tap {
         Some((head, payload))
     }
 
-    /// How many of them the node has sent.
+    /// Returns the number of packets of type `command` that `node` has sent.
     pub(crate) fn sent(&self, node: usize, command: Command) -> u64 {
         self.sent.get(&(node, command.number())).copied().unwrap_or(0)
     }
 
-    /// How many are held back.
+    /// Returns the number of held packets.
     pub(crate) fn kept(&self) -> usize {
         self.kept.len()
     }
@@ -101,7 +102,7 @@ fn changed(head: &Bytes, change: impl FnOnce(&mut [u8])) -> Bytes {
 }
 
 impl World {
-    /// What was held back goes on its way, and nothing more is held back.
+    /// Sends the held packets, and stops holding packets back.
     pub(crate) fn let_go(&mut self) {
         self.tap.held_back.clear();
         for (socket, parts) in std::mem::take(&mut self.tap.kept) {
@@ -109,18 +110,18 @@ impl World {
         }
     }
 
-    /// The first of what was held back never arrives.
+    /// Drops the first held packet.
     pub(crate) fn drop_first_kept(&mut self) {
         self.tap.kept.remove(0);
     }
 
-    /// What was held back never arrives.
+    /// Drops all held packets, and stops holding packets back.
     pub(crate) fn drop_kept(&mut self) {
         self.tap.held_back.clear();
         self.tap.kept.clear();
     }
 
-    /// A packet that the node's machine knows nothing of, behind what it has sent.
+    /// Injects a packet into a node's outgoing stream, without its state machine knowing.
     pub(crate) fn slip_in(&mut self, node: usize, packet: &Packet) {
         let version = self.profile.peer.version_max;
         let is_meta = packet.command(version).is_some_and(|command| command.streams() == Streams::Meta);
@@ -136,7 +137,7 @@ impl World {
         }
     }
 
-    /// To the network, as it is.
+    /// Sends a packet to the network, bypassing the filter.
     pub(crate) fn put(&mut self, socket: SocketId, (head, payload): Parts) {
         let Some((link, side)) = self.network.find(socket) else { return };
         self.network.send(link, side, [Some(head), payload]);

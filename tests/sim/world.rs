@@ -1,9 +1,10 @@
-//! Two hosts, a network between them, applications on top: one seed's world, driven by a queue ordered by time.
+//! One simulation run: two hosts, the network between them and their applications, driven by a time-ordered event
+//! queue.
 //!
-//! The world plays the engine: it performs the machine's actions in order and brings it what happens. Everything random
-//! comes from the seed; nothing depends on addresses, hashes or the clock on the wall.
+//! The simulator replaces the engine: it performs the state machine's actions in order and delivers its events. All
+//! randomness comes from the seed; nothing depends on addresses, hashes or the wall clock.
 //!
-//! Not here: what must hold (`laws`), what people do (`operator`, `client`), what breaks (`faults`).
+//! The invariants are in `laws`, the actors in `operator` and `client`, and fault injection in `faults`.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -32,14 +33,14 @@ use crate::tap::Tap;
 
 /// Lines of the timeline that are kept.
 const TIMELINE_MAX: usize = 2_000_000;
-/// Events at one instant that mean the machine spins.
+/// The number of events at one instant that indicates a livelock.
 const SPIN_MAX: u32 = 20_000;
 
-/// Names of the kinds of happenings.
+/// The names of the event categories, for statistics.
 pub(crate) const KINDS: [&str; 11] =
     ["disk ends", "arrival", "taken", "opened", "notice", "dial", "timer", "burst", "manage", "check", "fault"];
 
-/// Something that will happen.
+/// A scheduled simulation event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Happening {
     DiskEnds {
@@ -112,13 +113,13 @@ pub(crate) enum Happening {
     Burst {
         volume: usize,
     },
-    /// One burst out of turn.
+    /// An extra burst of requests, outside the regular schedule.
     Stir {
         volume: usize,
     },
     Manage,
     Fault(Fault),
-    /// One fault out of turn.
+    /// An extra fault, just after a state change.
     Ambush(Fault),
     PartitionEnds,
     PauseEnds {
@@ -142,7 +143,7 @@ pub(crate) enum Happening {
 }
 
 impl Happening {
-    /// Its place in [`KINDS`].
+    /// Returns the event's index in [`KINDS`].
     fn kind(&self) -> usize {
         match self {
             Self::DiskEnds { .. } | Self::StoreEnds { .. } => 0,
@@ -160,10 +161,10 @@ impl Happening {
     }
 }
 
-/// When something happens, and which of those at one instant comes first.
+/// An event's position in the queue: its time, and a sequence number that breaks ties.
 pub(crate) type Place = (u64, u64);
 
-/// What the queue holds; ordered by its place alone.
+/// A queue entry, ordered only by its `place`.
 #[derive(Debug)]
 struct Due {
     place: Place,
@@ -190,14 +191,14 @@ impl Ord for Due {
     }
 }
 
-/// A law was broken.
+/// An invariant violation: the invariant's name and a description.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) law: &'static str,
     pub(crate) what: String,
 }
 
-/// Streams of randomness, so that one part does not disturb another.
+/// Separate random streams, so that one component's draws do not affect another's.
 pub(crate) struct Streams {
     pub(crate) disk: Rng,
     pub(crate) wire: Rng,
@@ -208,12 +209,12 @@ pub(crate) struct Streams {
     pub(crate) nbd: Rng,
 }
 
-/// One seed's world.
+/// The complete state of one simulation run.
 pub(crate) struct World {
     pub(crate) profile: Profile,
     pub(crate) layouts: Vec<Layout>,
     pub(crate) now: u64,
-    /// Everything but the timers of running processes, which are set anew all the time.
+    /// All scheduled events except the timers of running processes, which are reset too often to queue.
     queue: BinaryHeap<Reverse<Due>>,
     sequence: u64,
     pub(crate) rng: Streams,
@@ -223,7 +224,7 @@ pub(crate) struct World {
     pub(crate) client: Client,
     pub(crate) operator: Operator,
     pub(crate) oracle: Oracle,
-    /// By volume.
+    /// The read history of each volume.
     pub(crate) histories: Vec<History>,
     pub(crate) watch: Watch,
     pub(crate) knowledge: Knowledge,
@@ -238,16 +239,16 @@ pub(crate) struct World {
     pub(crate) timeline: VecDeque<String>,
     /// How often each of [`KINDS`] happened.
     pub(crate) kinds: [u64; KINDS.len()],
-    /// What a story has read of an image, by request.
+    /// The data that a scenario has read from an undo image, by request.
     pub(crate) undo_replies: BTreeMap<u64, Vec<u8>>,
     pub(crate) next_command: u64,
-    /// What machines have said that their managers have not heard yet.
+    /// Replica actions that the cluster simulation has not yet forwarded to the managers.
     pub(crate) said: Vec<(usize, Action)>,
     spins: u32,
     actions: Vec<Action>,
 }
 
-/// Whether it is the line that a machine logs with each change of a state.
+/// True if `action` is the log line of a state change.
 fn is_change(action: &Action) -> bool {
     matches!(action, Action::Log { sentence, .. } if sentence.contains(" -> "))
 }
@@ -304,7 +305,7 @@ impl World {
         self.layouts.len()
     }
 
-    /// The place in the order of things of what will happen then.
+    /// Allocates the queue position for an event at `time`.
     fn place(&mut self, time: u64) -> Place {
         self.sequence += 1;
         (time.max(self.now), self.sequence)
@@ -362,7 +363,7 @@ impl World {
         self.nodes[node].process.as_ref().map(|process| process.facts[volume])
     }
 
-    /// Runs the next thing in the queue. False when there is none before `until` or a law is broken.
+    /// Runs the next event. Returns false if there is none before `until`, or an invariant has been violated.
     pub(crate) fn step(&mut self, until: u64) -> bool {
         if self.failure.is_some() {
             return false;
@@ -429,7 +430,7 @@ impl World {
         }
     }
 
-    /// A new process on a host.
+    /// Starts a new process on a host, unless one is running.
     pub(crate) fn start(&mut self, node: usize) {
         if self.is_up(node) {
             return;
@@ -457,12 +458,12 @@ impl World {
         self.arm(node);
     }
 
-    /// Gives the machine an event and does what it asks for.
+    /// Delivers an event to a node's state machine and performs its actions.
     pub(crate) fn deliver(&mut self, node: usize, event: Event) {
         self.deliver_at(node, self.nodes[node].clock.read(self.now), event);
     }
 
-    /// The process stands still; its kernel goes on.
+    /// Pauses a node's process. Its kernel keeps running.
     pub(crate) fn pause(&mut self, node: usize) {
         let host = &mut self.nodes[node];
         if let Some(process) = &mut host.process {
@@ -487,7 +488,7 @@ impl World {
         process.resource.handle(clock, event, &mut actions);
         process.resource.check();
         self.hash = mix(self.hash ^ (actions.len() as u64) << 8 ^ node as u64);
-        // What one packet brings about is not judged by the state that a later one of the same read leads to.
+        // Do not check one packet's actions against the state that a later packet of the same read produces.
         let before_change = if may_be_several { actions.iter().position(is_change).unwrap_or(0) } else { 0 };
         let mut left = actions.drain(..);
         left.by_ref().take(before_change).for_each(|action| self.perform(node, action));
@@ -500,7 +501,8 @@ impl World {
         self.arm(node);
     }
 
-    /// Commands are answered later, or never. `None` if nobody is there to hear it.
+    /// Sends an admin command to a node and returns its ID, or `None` if the node is down. The reply comes later, or
+    /// never.
     pub(crate) fn command(&mut self, node: usize, command: Command) -> Option<CommandId> {
         if !self.is_up(node) {
             return None;
@@ -564,7 +566,7 @@ impl World {
                 let life = self.nodes[node].life;
                 let delay = self.rng.disk.spread(100 * MICROSECOND, 10_000 * MICROSECOND);
                 if self.rng.disk.coin() {
-                    // Kept before anybody hears of it; otherwise a process that dies meanwhile has not kept it.
+                    // Record the sizes before the completion. Otherwise, they are lost if the process dies first.
                     self.nodes[node].remembered[volume] = Some(sizes);
                 }
                 self.after(delay, Happening::Remembered { node, life, volume, ticket, sizes });
@@ -578,7 +580,7 @@ impl World {
             Action::Throttle { socket, stop } => self.throttle(socket, stop),
             Action::Close { socket, how } => self.close(socket, how),
             Action::Reply { id, result } if id.0 > u64::MAX / 2 => {
-                // A story reads the image that a snapshot keeps.
+                // A scenario is reading an undo image.
                 self.undo_replies.insert(id.0, result.unwrap_or_default().concat());
             }
             Action::Reply { id, result } => self.on_reply(node, id, result),
@@ -619,7 +621,7 @@ impl World {
         }
     }
 
-    /// The process is gone; its timer goes off for nobody.
+    /// Moves a dead process's timer into the queue, where it fires without effect.
     pub(crate) fn leave_timer(&mut self, node: usize, timer: Option<Place>) {
         let happening = Happening::Timer { node, life: self.nodes[node].life };
         self.queue.extend(timer.map(|place| Reverse(Due { place, happening })));

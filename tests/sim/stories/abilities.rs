@@ -1,4 +1,4 @@
-//! What one peer can take and another cannot: sizes of packets and of disks.
+//! Scenarios in which the peers differ in maximum packet size or disk size.
 
 use shimai::metadata::layout::Placement;
 use shimai::model::state::{ConnectionState, DiskState};
@@ -10,7 +10,7 @@ use super::Story;
 use crate::profile::{ExternalMetadata, MILLISECOND, Profile, SECOND};
 use crate::world::World;
 
-/// It was cut before the peer was there, and waits for the activity log until the peer is.
+/// The write was split before the peer connected, and waits for the activity log until afterwards.
 #[test]
 fn a_write_that_is_more_than_a_new_peer_takes_is_not_sent_to_it() {
     for (seed, zeroes) in [(260, false), (261, false), (262, true), (263, true)] {
@@ -34,7 +34,8 @@ fn a_write_that_is_more_than_a_new_peer_takes_is_not_sent_to_it() {
     }
 }
 
-/// The peer can be told to discard, and a discard need not read as zeroes where it must not unmap: zeroes go as data.
+/// The peer supports only discards, which need not read as zeroes if unmapping is forbidden. The zeroes are therefore
+/// sent as data.
 #[test]
 fn zeroes_that_must_not_unmap_go_in_pieces_to_a_peer_that_only_discards() {
     for seed in 264..272 {
@@ -48,7 +49,7 @@ fn zeroes_that_must_not_unmap_go_in_pieces_to_a_peer_that_only_discards() {
     }
 }
 
-/// A node's disk is new and has another size.
+/// Returns a profile in which node `odd` has a new disk of a different size.
 fn with_an_odd_disk(seed: u64, born_in_sync: bool, odd: usize, bytes: u64) -> Profile {
     let mut profile = Profile::plain(seed, 16);
     profile.born_in_sync = born_in_sync;
@@ -58,7 +59,8 @@ fn with_an_odd_disk(seed: u64, born_in_sync: bool, odd: usize, bytes: u64) -> Pr
     profile
 }
 
-/// The nodes meet when the given operation of one node's attach is under way; the other one's disk is attached already.
+/// Connects the nodes while disk operation number `operation` of one node's attach is in flight. The other node is
+/// already attached.
 fn attach_while_they_meet(profile: Profile, node: usize, operation: u64) -> Story {
     let mut world = World::new(profile, true);
     world.operator.idle = true;
@@ -123,7 +125,8 @@ fn a_larger_disk_that_is_attached_while_the_peer_connects_gets_the_size_of_the_d
     }
 }
 
-/// It has no room for the device. Alone, it is attached, and the two agree when they connect.
+/// The disk is too small for the device. It attaches while disconnected, and the nodes agree on a size when they
+/// connect.
 #[test]
 fn a_smaller_disk_that_is_attached_while_the_peer_connects_is_refused_or_makes_the_device_small() {
     for operation in 1..5 {
@@ -141,13 +144,13 @@ fn a_smaller_disk_that_is_attached_while_the_peer_connects_is_refused_or_makes_t
     }
 }
 
-/// The other node's disk is new, and has no room for what is there.
+/// The other node's disk is new, and too small for the existing data.
 #[test]
 fn a_disk_with_data_does_not_shrink_because_a_small_one_connects() {
     for operation in 1..5 {
         let profile = with_an_odd_disk(294 + operation, true, 1, 12 << 20);
         let mut story = attach_while_they_meet(profile, 0, operation);
-        // A refusal has other reasons than a split brain.
+        // The refusal is not caused by a split brain.
         story.world.watch.disturbed = true;
         story.run_for(2 * SECOND);
         story.expect(

@@ -1,4 +1,4 @@
-//! A link that takes less than is written: the source pulls ahead, the other falls behind and catches up.
+//! Scenarios with a congested link: the source goes Ahead, and the peer falls Behind and catches up.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::Story;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
 use crate::world::World;
 
-/// Protocol A; more than 64 KiB in flight are too much.
+/// Returns a protocol A profile that pulls ahead with more than 64 KiB in flight.
 fn profile(seed: u64) -> Profile {
     let mut profile = Profile::plain(seed, 16);
     profile.protocol = ReplicationProtocol::A;
@@ -21,21 +21,21 @@ fn profile(seed: u64) -> Profile {
     profile
 }
 
-/// The first node serves, the second does not take what it is sent.
+/// Returns a scenario in which the first node is Primary and Ahead, and the second is Behind.
 fn congested(seed: u64) -> Story {
     let mut story = Story::serving(profile(seed));
     overload(&mut story);
     story
 }
 
-/// Writes while nothing is confirmed, until the first node is Ahead, and some more.
+/// Holds back barrier acks and writes until the first node is Ahead, then writes some more.
 fn overload(story: &mut Story) {
     story.world.tap.held_back = vec![(1, Word::BarrierAck)];
     (0..12).for_each(|number| _ = story.write(0, 512 + number * 32, 32));
     story.is_state(0, ConnectionState::Ahead);
     story.until_answered();
     (0..8).for_each(|number| _ = story.write(0, 4096 + number * 64, 8));
-    // A part of a block, and one that was on its way before.
+    // Write a partial block, and a block that was in transit earlier.
     story.write(0, 9001, 2);
     story.write(0, 512, 8);
     story.until_answered();
@@ -65,7 +65,7 @@ fn a_source_pulls_ahead_and_the_target_catches_up() {
     }
 }
 
-/// The resync that follows is congested too, with answers of it on their way.
+/// The link congests again during the following resync, with resync acks in transit.
 #[test]
 fn a_source_pulls_ahead_of_a_target_that_catches_up() {
     for seed in 410..418 {
@@ -86,7 +86,7 @@ fn a_source_pulls_ahead_of_a_target_that_catches_up() {
     }
 }
 
-/// The source is without power, with or without its peer's knowing that it was Ahead.
+/// The source loses power while Ahead, alone or together with its peer.
 #[test]
 fn what_was_answered_ahead_outlives_the_source() {
     for (seed, both) in [(420, false), (421, false), (422, true), (423, true)] {
@@ -108,7 +108,7 @@ fn what_was_answered_ahead_outlives_the_source() {
     }
 }
 
-/// The target is without power while it collects bits.
+/// The target loses power while it is Behind and marking blocks.
 #[test]
 fn a_target_that_crashes_behind_catches_up() {
     for seed in 430..434 {
@@ -123,7 +123,7 @@ fn a_target_that_crashes_behind_catches_up() {
     }
 }
 
-/// The source steps down while it is Ahead, and the link goes: with equal generations nobody would look at the bits.
+/// The source is demoted while Ahead, and the link is cut. With equal generations, the bitmap would be ignored.
 #[test]
 fn a_source_that_steps_down_ahead_is_still_the_newer_one() {
     for seed in 440..444 {
@@ -139,7 +139,7 @@ fn a_source_that_steps_down_ahead_is_still_the_newer_one() {
     }
 }
 
-/// Either disk goes while the two are Ahead and Behind.
+/// The second node's disk detaches while that node is Behind.
 #[test]
 fn a_disk_that_goes_behind_comes_back() {
     for seed in 450..454 {
@@ -153,7 +153,7 @@ fn a_disk_that_goes_behind_comes_back() {
     }
 }
 
-/// Nothing is pulled ahead where the version has no word for it, or the operator does not want it.
+/// A source does not pull ahead if the protocol version lacks the feature, or the policy is `block`.
 #[test]
 fn writers_wait_where_nobody_pulls_ahead() {
     for (seed, version, policy) in [(460, 95, OnCongestion::PullAhead), (461, 101, OnCongestion::Block)] {

@@ -1,4 +1,4 @@
-//! One operator, on either node, ends a split brain; what the loser had can be had back.
+//! Scenarios in which one command on either node resolves a split brain, and the discarded data stays recoverable.
 
 use shimai::model::ids::CommandId;
 use shimai::model::state::{ConnectionState, DiskState, Role};
@@ -9,10 +9,10 @@ use super::split_brain::{B, diverged, is_same};
 use crate::contents::Contents;
 use crate::profile::{MILLISECOND, SECOND};
 
-/// The one that is kept.
+/// The node whose data is kept.
 const A: usize = 0;
 
-/// Both wrote apart and have met; somebody has found out.
+/// Sets up a split brain that at least one node has detected. Also returns the contents of `B`'s disk.
 fn met(seed: u64) -> (Story, Contents) {
     let (mut story, before) = diverged(seed);
     story.world.network.blocked = [false; 2];
@@ -33,7 +33,7 @@ fn is_alone(world: &crate::world::World, node: usize) -> bool {
     world.facts(node, 0).is_some_and(|facts| facts.connection == ConnectionState::StandAlone)
 }
 
-/// As the daemon brings a resource up: the disk first.
+/// Restarts a node as the daemon would: attaches the disk, then connects.
 fn come_back(story: &mut Story, node: usize) {
     story.world.start(node);
     story.until_device_free(node);
@@ -42,7 +42,7 @@ fn come_back(story: &mut Story, node: usize) {
     story.command(node, Command::Connect { discard_my_data: false, without_undo: false });
 }
 
-/// On one of the nodes; `A` is kept.
+/// Resolves the split brain in favour of `A`, with a command on node `on`.
 fn decide(story: &mut Story, on: usize) -> Option<CommandId> {
     story.world.oracle.copies.iter_mut().for_each(|copies| copies[B].given_up = true);
     story.world.operator.gave_up_data = true;
@@ -54,7 +54,8 @@ fn one_command_on_either_node_is_enough() {
     for seed in 800..812 {
         let (mut story, before) = met(seed);
         decide(&mut story, (seed % 2) as usize);
-        // At once, or when both have found out, or when neither has anything to do with the other any more.
+        // Resolve immediately here. The next loop waits until both nodes have detected the split brain and
+        // disconnected.
         story.until_obeyed();
         story.expect((0..2).all(|node| !is_alone(&story.world, node)), "it is under way");
         story.world.open(A, 0);
@@ -92,7 +93,7 @@ fn a_node_that_dies_in_the_middle_is_told_again() {
         come_back(&mut story, dies);
         story.run_for(2 * SECOND);
         if story.world.operator.is_answered() && !story.world.is_whole() {
-            // The one that was asked has died, or says that it was in vain.
+            // The node that got the command has died, or reports that the resolution failed.
             let connected = |node: usize| story.facts(node).connection >= ConnectionState::Connected;
             if !connected(A) || !connected(B) {
                 story.run_for(10 * SECOND);
@@ -107,7 +108,7 @@ fn a_node_that_dies_in_the_middle_is_told_again() {
     }
 }
 
-/// Each for his own data: nobody loses any. Then one of them gives in.
+/// Each node is told to keep its own data, and neither loses any. A second command then resolves the split brain.
 #[test]
 fn contradicting_operators_lose_nothing() {
     for seed in 850..862 {
@@ -152,7 +153,7 @@ fn a_node_in_use_is_not_taken_its_data() {
         let sectors = story.world.layouts[0].usable_sectors;
         story.expect(story.world.nodes[B].disks[0].view.read(0, sectors) == before.read(0, sectors), "untouched");
         story.expect(is_alone(&story.world, A), "and the operator has been told");
-        // Not in use any more: the same word is enough.
+        // Once the volume is closed, the same command succeeds.
         story.world.close_volume(0);
         decide(&mut story, A);
         story.until_obeyed();
@@ -162,7 +163,7 @@ fn a_node_in_use_is_not_taken_its_data() {
     }
 }
 
-/// The operator has gone away: who comes later finds a node like any other, and a split brain.
+/// The operator abandons the command, so a peer that connects later finds an ordinary unresolved split brain.
 #[test]
 fn a_decision_is_not_said_to_a_peer_that_comes_later() {
     let (mut story, _) = met(880);

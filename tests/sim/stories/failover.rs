@@ -1,4 +1,4 @@
-//! Who serves, and who catches up afterwards.
+//! Scenarios for promotion, failover and the resync afterwards.
 
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::{Command, Event};
@@ -98,7 +98,7 @@ fn a_disk_that_was_never_whole_cannot_be_outdated() {
     assert_eq!(disks, [Some(DiskState::Inconsistent); 2]);
 }
 
-/// Whoever asked has gone away before the peer's consent comes.
+/// The caller abandons the command before the peer's consent arrives.
 #[test]
 fn a_promotion_that_nobody_waits_for_does_not_come_true() {
     for seed in 92..98 {
@@ -114,7 +114,7 @@ fn a_promotion_that_nobody_waits_for_does_not_come_true() {
             let facts = story.world.facts(node, 0).expect("it is up");
             assert_eq!((facts.role, facts.peer_role), (Role::Secondary, Role::Secondary), "seed {seed}, node {node}");
         }
-        // And it is no obstacle to the next one.
+        // The abandoned promotion does not block the next one.
         story.promote(0, false);
         story.end();
     }

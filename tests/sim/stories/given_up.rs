@@ -1,5 +1,5 @@
-//! Resyncs that were given up while the connection lived, and ranges that were put off: late words of theirs mean nothing to
-//! what follows.
+//! Scenarios with resyncs that abort while the connection stays up, and with cancelled ranges. Their late packets must
+//! not affect the next resync.
 
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::model::units::Sector;
@@ -12,7 +12,7 @@ use crate::profile::{MILLISECOND, Profile};
 
 const PLACES: [u64; 5] = [0, 64, 128, 192, 256];
 
-/// The target's disk goes and comes back while something of the source is on its way to it on the data stream.
+/// Detaches and reattaches the target's disk while the source's packet `word` is in transit on the data stream.
 fn a_late_word(seed: u64, state: ConnectionState, word: Command) {
     let mut profile = Profile::plain(seed, 16);
     profile.peer.use_rle = true;
@@ -47,7 +47,7 @@ fn a_resync_that_is_named_after_the_disk_went_and_came_back_is_no_reason_to_part
     (230..236).for_each(|seed| a_late_word(seed, ConnectionState::WfSyncUuid, Command::SyncUuid));
 }
 
-/// As a source does that goes Ahead: the answer to one range will not come, those to the others are on their way.
+/// Mimics a source that goes Ahead: one range is cancelled while the replies for the others are in transit.
 #[test]
 fn a_range_that_is_put_off_is_asked_for_again_and_no_other() {
     for seed in 340..344 {
@@ -66,7 +66,7 @@ fn a_range_that_is_put_off_is_asked_for_again_and_no_other() {
     }
 }
 
-/// The target's disk goes and comes back, once or twice, while its acknowledgements are on their way.
+/// The target's disk detaches and reattaches, once or twice, while its acknowledgements are in transit.
 #[test]
 fn a_source_begins_anew_only_when_the_last_acknowledgements_have_come() {
     for (seed, times) in [(350, 1), (351, 1), (352, 2), (353, 2)] {
@@ -76,7 +76,7 @@ fn a_source_begins_anew_only_when_the_last_acknowledgements_have_come() {
         story.until("acknowledged", |world| world.tap.kept() > 0);
         for _ in 0..times {
             story.take_disk(1);
-            // Acknowledgements of what was there before must not count for this.
+            // Acknowledgements from the earlier resync must not count for these writes.
             PLACES.iter().for_each(|&place| _ = story.write(0, place, 8));
             story.until_answered();
             story.world.attach(1, 0);
@@ -89,8 +89,8 @@ fn a_source_begins_anew_only_when_the_last_acknowledgements_have_come() {
     }
 }
 
-/// A Primary has crashed and is source of what it may have written: most of it is equal. The answers that say so are on their
-/// way when the target's disk goes and comes back.
+/// A crashed Primary is the source for the blocks that it may have written, most of which are equal. The replies that
+/// say so are in transit when the target's disk detaches and reattaches.
 #[test]
 fn a_target_asks_anew_only_when_the_last_answers_have_come() {
     for seed in 360..364 {

@@ -1,5 +1,5 @@
-//! The end of a resync as a kernel's target tells it: what it says of itself and what it says of blocks come on different
-//! streams, and one may overtake the other.
+//! Scenarios for the end of a resync with a kernel DRBD target. It sends its state and its block acknowledgements on
+//! different streams, so either may overtake the other.
 
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::event;
@@ -11,7 +11,7 @@ use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
 
 const PLACES: [u64; 5] = [0, 64, 128, 192, 256];
 
-/// The target has said that it is done; what it says of the blocks is kept on its way.
+/// Runs a resync until the target reports that it has finished, while its packets of the types `kept` are held back.
 fn an_early_word(profile: Profile, kept: &[Command], disk: DiskState) -> Story {
     let mut story = Story::with_a_laggard(profile, &PLACES);
     story.world.tap.held_back = kept.iter().map(|&command| (1, command)).collect();
@@ -42,7 +42,8 @@ fn a_target_that_says_it_is_done_before_its_last_acknowledgements_is_waited_for(
     }
 }
 
-/// One block could not be read, so the target does not end well. Acknowledgements of the others are late, or never come.
+/// One block is unreadable, so the target stays Inconsistent. The acknowledgements for the other blocks are late or
+/// lost.
 #[test]
 fn a_resync_that_ends_badly_holds_no_sectors() {
     for (seed, ever) in [(160, true), (161, true), (162, false), (163, false)] {
@@ -93,7 +94,7 @@ fn a_source_that_loses_its_disk_serves_from_the_target_that_had_said_it_is_done(
     }
 }
 
-/// The target has the write in sync while the source's own disk is still busy with it.
+/// The target reports the write as in sync while it is still in flight on the source's disk.
 #[test]
 fn a_write_in_sync_at_the_target_counts_once_it_is_written_here_too() {
     for seed in 180..184 {

@@ -1,4 +1,4 @@
-//! What has gone wrong with DRBD in the field, as far as its reports tell, played with two nodes.
+//! Two-node scenarios based on reports of DRBD failures in production.
 
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::event::{Command, Event};
@@ -8,8 +8,8 @@ use super::Story;
 use crate::profile::{Fault, Profile, SECOND};
 use crate::world::World;
 
-/// DRBD 9.3.2 and 9.3.3: a Primary without a disk wrote on under the generation that a disk had which was not there, and that disk
-/// came back as current. Here all lose power right after the first such write, and the old disk is the first to return.
+/// DRBD 9.3.2 and 9.3.3: a diskless Primary kept writing under the generation of an absent disk, which later returned
+/// as current. Here both nodes lose power just after the first such write, and the old disk returns first.
 #[test]
 fn drbd_9_3_3_diskless_uuid() {
     for seed in 900..912 {
@@ -26,8 +26,8 @@ fn drbd_9_3_3_diskless_uuid() {
     }
 }
 
-/// LINSTOR's "day 0" generation was on every new disk of a volume, so one that was made anew passed for UpToDate. Here a first sync is
-/// skipped by a generation that is drawn on the spot, and new metadata never has it.
+/// LINSTOR put the same "day 0" generation on every new disk of a volume, so a re-created disk appeared UpToDate.
+/// shimai skips the initial resync with a fresh random generation, which new metadata never has.
 #[test]
 fn day0_uuid_reprovision() {
     for seed in 912..920 {
@@ -41,7 +41,7 @@ fn day0_uuid_reprovision() {
         story.write(0, 64, 8);
         story.until_answered();
         story.until_in_sync();
-        // With the Primary goes the last node that could have begun a generation for it.
+        // The Primary was the last node that could have started a new generation for the replaced disk.
         story.lose_power(0);
         story.world.exchange_disks(1, crate::host::Node::disks(&story.world.profile, 1, false));
         (0..2).for_each(|node| story.start(node));
@@ -52,8 +52,8 @@ fn day0_uuid_reprovision() {
     }
 }
 
-/// DRBD's issue 40: a target stayed paused for ever, for the sake of a peer that had lost its disk meanwhile. Here the source's resync
-/// waits for another one, and its disk goes and comes back before that ends.
+/// DRBD issue 40: a target stayed paused forever, waiting for a peer that had lost its disk. Here the source's resync
+/// waits for another resync, and its disk detaches and reattaches meanwhile.
 #[test]
 fn drbd_40_connection_dependency() {
     for seed in 920..928 {
@@ -72,8 +72,8 @@ fn drbd_40_connection_dependency() {
     }
 }
 
-/// DRBD's issue 143: one side had missed the end of a resync and was Outdated since; it was chosen as the source, refused that, and both
-/// connected again thirteen times a second.
+/// DRBD issue 143: a node missed the end of a resync and was then Outdated. It was chosen as the source and refused, so
+/// the nodes reconnected thirteen times a second.
 #[test]
 fn drbd_143_missed_finish() {
     for seed in 928..936 {

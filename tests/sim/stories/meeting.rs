@@ -1,4 +1,4 @@
-//! Two nodes that meet, each with its own idea of the past.
+//! Scenarios for the handshake between nodes with different histories.
 
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::event::Command;
@@ -30,7 +30,7 @@ fn a_target_that_comes_and_goes_before_a_slow_source_is_ready_is_still_related()
             story.world.attach(1, 0);
             story.is_state(1, ConnectionState::WfSyncUuid);
         }
-        // It does not hear of the resync's beginning either.
+        // The target does not record the start of the resync either.
         story.world.nodes[1].stalled_until = story.world.now + 10 * SECOND;
         story.is_state(0, ConnectionState::SyncSource);
         story.lose_power(1);
@@ -77,7 +77,7 @@ fn disks_that_come_during_the_handshake_are_compared() {
             })
         };
         story.until("both know each other", shaking_hands);
-        // Each has told the other of no disk, and neither has heard it.
+        // Each node has reported that it is Diskless, and neither report has arrived.
         story.run_for(60 * MICROSECOND);
         let stall = story.world.now + SECOND;
         story.world.network.links.values_mut().for_each(|link| link.stalled_until = stall);
@@ -86,7 +86,7 @@ fn disks_that_come_during_the_handshake_are_compared() {
     }
 }
 
-/// The other node's blank disk comes up at the very moment in which this one's data is declared good.
+/// The other node's blank disk attaches just as this node is forced to Primary.
 #[test]
 fn a_disk_that_comes_while_the_other_is_forced_gets_its_data() {
     for seed in 130..200 {
@@ -101,7 +101,8 @@ fn a_disk_that_comes_while_the_other_is_forced_gets_its_data() {
     }
 }
 
-/// Applications write after their node has told how many of its blocks differ, and before the two compare.
+/// Applications write after their node has reported its count of changed blocks, and before the nodes compare the
+/// counts.
 #[test]
 fn a_split_brain_is_judged_by_the_numbers_that_were_told() {
     for seed in 300..306 {
@@ -162,7 +163,7 @@ fn a_dry_run_of_a_connection_changes_nothing() {
         };
         let before = look(&story);
         story.world.tap.dry_run = true;
-        // A refusal has other reasons than a split brain now.
+        // This refusal is not caused by a split brain.
         story.world.watch.disturbed = true;
         story.world.connect(1);
         story.until("refused", |world| world.timeline.iter().any(|line| line.contains("dry run: nothing was changed")));
@@ -178,7 +179,8 @@ fn a_dry_run_of_a_connection_changes_nothing() {
     }
 }
 
-/// Applications have seen what only the Primary's failed disk has. The other disk is old, whatever is not said of it yet.
+/// Applications have seen data that only the Primary's failed disk has. The other disk is stale, even before it is
+/// marked so.
 #[test]
 fn an_old_disk_that_is_attached_at_the_peer_of_a_primary_without_one_serves_nobody() {
     for seed in 320..326 {
@@ -209,8 +211,8 @@ fn an_old_disk_that_is_attached_at_the_peer_of_a_primary_without_one_serves_nobo
     }
 }
 
-/// A Primary without a disk attaches its old one, and the peer's goes before they are compared: what only that one has would
-/// be missing.
+/// A diskless Primary attaches its old disk, and the peer's disk detaches before they are compared. Writes that only
+/// the peer's disk has would be missing.
 #[test]
 fn an_old_disk_is_not_taken_for_good_because_the_one_to_compare_with_is_gone() {
     for (seed, writes) in (330..336).flat_map(|seed| [(seed, true), (seed, false)]) {
@@ -220,7 +222,7 @@ fn an_old_disk_is_not_taken_for_good_because_the_one_to_compare_with_is_gone() {
         story.take_disk(0);
         if writes {
             story.write(0, 0, 8);
-            // Confirmed, or the peer would part as its disk goes.
+            // Flush, or the peer would disconnect when its disk detaches.
             story.world.flush(0, 0);
             story.until_answered();
         }

@@ -1,4 +1,4 @@
-//! Short named stories: what a person would tell of a pair, played on the same world with the laws switched on.
+//! Short scripted scenarios for a pair of nodes, run in the simulator with all invariants checked.
 
 mod abilities;
 mod congestion;
@@ -26,13 +26,13 @@ use crate::machine::Facts;
 use crate::profile::{Profile, SECOND};
 use crate::world::World;
 
-/// Plays on a world in which nothing happens by itself.
+/// Drives a scripted scenario in a simulation without automatic operator actions, load or faults.
 struct Story {
     world: World,
 }
 
 impl Story {
-    /// Two nodes that were in sync before, or two blank ones.
+    /// Starts two nodes that were in sync before, or two blank ones.
     fn begin(seed: u64, mebibytes: u64, born_in_sync: bool) -> Self {
         Self::begin_with(Profile::calm(seed, mebibytes, born_in_sync))
     }
@@ -48,7 +48,7 @@ impl Story {
         story
     }
 
-    /// Two nodes that are in sync; the first is Primary.
+    /// Starts two nodes that are in sync, with the first as Primary.
     fn serving(profile: Profile) -> Self {
         let mut story = Self::begin_with(profile);
         story.until_in_sync();
@@ -56,7 +56,7 @@ impl Story {
         story
     }
 
-    /// The same, and the second has been without power while the first wrote the first block of each of these.
+    /// Like `serving`, but the second node is powered off and has missed one block at each sector in `places`.
     fn with_a_laggard(profile: Profile, places: &[u64]) -> Self {
         let mut story = Self::serving(profile);
         story.lose_power(1);
@@ -75,7 +75,7 @@ impl Story {
         self.world.connect(node);
     }
 
-    /// Runs until it is so; a law broken or two minutes without it end the story.
+    /// Runs until `is_so` holds. Panics if an invariant is violated or two simulated minutes pass.
     fn until(&mut self, what: &str, is_so: impl Fn(&World) -> bool) {
         let deadline = self.world.now + 120 * SECOND;
         while !is_so(&self.world) {
@@ -124,7 +124,7 @@ impl Story {
         self.until("all answered", |world| world.client.outstanding.is_empty());
     }
 
-    /// The power fails and stays away until `start`.
+    /// Cuts a node's power until `start` is called.
     fn lose_power(&mut self, node: usize) {
         self.world.lose_power(node, Some(u64::MAX / 8));
     }
@@ -135,12 +135,12 @@ impl Story {
         self.bring_up(node);
     }
 
-    /// Nothing that the node began on its disk is under way any more.
+    /// Runs until the node's disk has no I/O in flight.
     fn until_device_free(&mut self, node: usize) {
         self.until("device free", |world| world.nodes[node].is_idle(&world.profile, 0));
     }
 
-    /// The operator's commands are answered.
+    /// Runs until all operator commands have completed.
     fn until_obeyed(&mut self) {
         self.until("answered", |world| world.operator.is_answered());
     }
@@ -155,7 +155,7 @@ impl Story {
         });
     }
 
-    /// The node has noticed that the other one is gone.
+    /// Runs until the node has noticed that its peer is gone.
     fn until_parted(&mut self, node: usize) {
         self.until("the loss noticed", |world| world.facts(node, 0).is_some_and(|facts| !facts.is_connected()));
     }
@@ -168,7 +168,7 @@ impl Story {
         self.world.command(node, command);
     }
 
-    /// The node's disk goes, while it stays connected.
+    /// Detaches the node's disk by force, while the node stays connected.
     fn take_disk(&mut self, node: usize) {
         self.command(node, Command::Detach { volume: 0, force: true });
         let detached = |world: &World| {
@@ -187,7 +187,7 @@ impl Story {
         crate::machine::is_dirty(&process.resource, 0, block)
     }
 
-    /// It must be so, now.
+    /// Asserts `is_so`, and prints the timeline on failure.
     fn expect(&self, is_so: bool, what: &str) {
         self.check();
         if !is_so {
@@ -197,7 +197,7 @@ impl Story {
         }
     }
 
-    /// Operations that the disk begins from now on take that long, those under way are not touched.
+    /// Stalls new operations on the node's disk for `time`. Operations in flight are not affected.
     fn slow_down(&mut self, node: usize, time: u64) {
         self.world.nodes[node].stalled_until = self.world.now + time;
     }

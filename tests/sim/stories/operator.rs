@@ -1,4 +1,4 @@
-//! What operators ask for, and what is true when they are answered.
+//! Scenarios for operator commands, and the guarantees that hold when they return.
 
 use shimai::model::state::{ConnectionState, DiskState, Role, StateWord};
 use shimai::replica::event::Command;
@@ -7,7 +7,7 @@ use shimai::wire::packet::{Packet, StateChange};
 use super::Story;
 use crate::profile::{MILLISECOND, Profile, SECOND};
 
-/// Whoever copies the disk after the answer may copy blocks that are about to be written.
+/// A copy of the disk taken after the command returns may miss writes that are still in flight.
 #[test]
 fn a_bitmap_that_is_cleared_by_an_operator_keeps_the_writes_under_way() {
     for seed in 200..204 {
@@ -28,14 +28,14 @@ fn a_bitmap_that_is_cleared_by_an_operator_keeps_the_writes_under_way() {
         story.expect(story.facts(0).dirty == Some(1) && story.is_dirty(0, 2), "only its block counts");
         story.until_answered();
         story.expect(story.facts(0).dirty == Some(1) && story.is_dirty(0, 2), "it still does");
-        // To the other node this is nothing that its bitmap could have counted from.
+        // The other node does not know this generation as a bitmap base, so a full resync is due.
         story.world.watch.full_sync_was_due[0] = true;
         story.command(0, Command::Connect { discard_my_data: false, without_undo: false });
         story.end();
     }
 }
 
-/// As a kernel does whose operator disconnects it from a Primary, with fencing.
+/// Mimics kernel DRBD with fencing, when its operator disconnects it from a Primary.
 #[test]
 fn a_peer_that_outdates_itself_as_it_leaves_is_gone_at_once() {
     for seed in 210..216 {
@@ -54,7 +54,7 @@ fn a_peer_that_outdates_itself_as_it_leaves_is_gone_at_once() {
         let facts = story.facts(0);
         story.expect(!facts.is_connected() && facts.peer_disk == DiskState::Outdated, "it is gone, and old");
         story.expect(facts.current != before, "a new generation has begun");
-        // That the generation is durable before the answer is one of the laws.
+        // An invariant checks that the generation is durable before the acknowledgement.
         let id = story.write(0, 0, 8);
         story.until_answered();
         story.expect(story.acked(id), "the Primary goes on");
@@ -62,7 +62,7 @@ fn a_peer_that_outdates_itself_as_it_leaves_is_gone_at_once() {
     }
 }
 
-/// The power fails as soon as the operator has been told that the copy is invalid; the bitmap may not have been written.
+/// The power fails as soon as `invalidate` returns, possibly before the bitmap is written.
 #[test]
 fn an_invalidation_that_was_answered_is_complete_whatever_comes() {
     for (seed, is_connected) in (320..340).flat_map(|seed| [(seed, false), (seed, true)]) {

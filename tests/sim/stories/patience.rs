@@ -1,4 +1,4 @@
-//! What applications wait for, and what they do not: a resync that is held, a handler of the peer, a disk that hangs there.
+//! Scenarios for how long application I/O waits for a paused resync, a peer's handler or a peer's hung disk.
 
 use shimai::model::state::ConnectionState;
 use shimai::replica::event::Command;
@@ -9,7 +9,7 @@ use shimai::wire::command::Command as Word;
 use super::Story;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
 
-/// Handlers take a minute.
+/// Returns a profile with `handlers`, each of which takes a minute.
 fn profile(seed: u64, handlers: &[Handler]) -> Profile {
     let mut profile = Profile::plain(seed, 16);
     profile.handlers = handlers.iter().map(|handler| (*handler, handler.name().into())).collect();
@@ -17,7 +17,8 @@ fn profile(seed: u64, handlers: &[Handler]) -> Profile {
     profile
 }
 
-/// A Primary that lost its peer with a write under way, and will not know for a minute what the peer does.
+/// Sets up a Primary that has lost its peer with a write in flight, and is suspended for the minute that `fence-peer`
+/// takes. `holder` has paused the resync.
 fn frozen(seed: u64, handlers: &[Handler], holder: Option<usize>) -> Story {
     let mut profile = profile(seed, handlers);
     profile.peer.fencing = Fencing::ResourceAndStonith;
@@ -31,7 +32,7 @@ fn frozen(seed: u64, handlers: &[Handler], holder: Option<usize>) -> Story {
     story
 }
 
-/// The peer is back before anybody has fenced it; the resync waits for an operator, on either node.
+/// The peer reconnects before it is fenced, and the resync is paused on either node.
 #[test]
 fn a_frozen_primary_goes_on_though_the_resync_is_held() {
     for seed in 700..706 {
@@ -49,7 +50,7 @@ fn a_frozen_primary_goes_on_though_the_resync_is_held() {
     }
 }
 
-/// The same, and the connection is lost again before the resync has begun: what was answered is not forgotten.
+/// As above, but the connection is lost again before the resync starts. Acknowledged writes must stay marked.
 #[test]
 fn what_a_frozen_primary_answered_is_found_again() {
     for seed in 710..716 {
@@ -70,7 +71,7 @@ fn what_a_frozen_primary_answered_is_found_again() {
     }
 }
 
-/// The target keeps a copy of what it is about to lose, and takes its time.
+/// The target's `before-resync-target` handler is slow, as when it takes a snapshot.
 #[test]
 fn a_primary_does_not_wait_for_the_targets_handler() {
     for seed in 720..726 {
@@ -89,7 +90,7 @@ fn a_primary_does_not_wait_for_the_targets_handler() {
     }
 }
 
-/// Frozen as well: that the target follows is known long before its handler ends.
+/// The Primary is also suspended. It learns that the peer will be the target long before the peer's handler ends.
 #[test]
 fn a_frozen_primary_does_not_wait_for_the_targets_handler() {
     for seed in 730..736 {
@@ -104,7 +105,7 @@ fn a_frozen_primary_does_not_wait_for_the_targets_handler() {
     }
 }
 
-/// The peer answers pings, and its disk has stopped with a block of the resync that an application wants to write.
+/// The peer answers pings, but its disk hangs on a resync block that an application wants to write.
 #[test]
 fn a_write_behind_a_resync_waits_for_a_hanging_disk_as_long_as_any_other() {
     for seed in 740..746 {
@@ -122,7 +123,8 @@ fn a_write_behind_a_resync_waits_for_a_hanging_disk_as_long_as_any_other() {
     }
 }
 
-/// One volume has lost its disk and then the peer's; the other one is well. What waits for data waits until it is there.
+/// One volume loses its disk and then the peer's, while the other volume is healthy. Its requests wait until the data
+/// is back.
 #[test]
 fn a_volume_without_data_waits_although_the_other_one_is_well() {
     for seed in (750..768).step_by(3) {
@@ -146,7 +148,7 @@ fn a_volume_without_data_waits_although_the_other_one_is_well() {
     }
 }
 
-/// Law L2: however the peer falls silent, and for however long, nobody waits beyond what the timeouts say.
+/// L2: however the peer goes silent, and for however long, no request waits longer than the timeouts allow.
 #[test]
 fn nobody_waits_for_a_silent_peer_beyond_the_timeouts() {
     for seed in 0..300 {
@@ -174,7 +176,7 @@ fn nobody_waits_for_a_silent_peer_beyond_the_timeouts() {
         story.world.flush(0, 0);
         let since = story.world.now;
         story.until_answered();
-        // Clocks are wrong by a tenth, and going on alone takes some writes.
+        // Clocks can be 10% off, and continuing alone needs some metadata writes.
         let (waited, bound) = (story.world.now - since, patience.as_nanos() as u64 * 10 / 9 + SECOND);
         story.expect(waited <= bound, &format!("L2: seed {seed}: a request has waited {waited} ns, beyond {bound}"));
     }

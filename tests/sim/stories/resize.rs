@@ -1,4 +1,4 @@
-//! Disks grow and the volume with them, while nodes die; or it shrinks.
+//! Scenarios in which a volume grows, also while nodes die, or shrinks.
 
 use shimai::metadata::layout::Layout;
 use shimai::model::state::ConnectionState;
@@ -32,7 +32,7 @@ impl Story {
         self.command(node, command);
     }
 
-    /// The whole of the volume counts from now on: for the laws, and for what is written.
+    /// Waits for the new size, extends the invariants to the whole volume, and writes to the added space.
     fn use_all(&mut self, sectors: u64) {
         self.until("both have it", |world| both_have(world, sectors));
         self.until_in_sync();
@@ -43,7 +43,7 @@ impl Story {
         self.until_answered();
     }
 
-    /// Somewhere in the old part.
+    /// Writes at a position in the original part of the volume, derived from `number`.
     fn write_somewhere(&mut self, number: u64) {
         self.write(0, number * 4099 % 30_000, 1 + number % 24);
     }
@@ -66,7 +66,7 @@ fn a_volume_grows_under_load_and_what_was_added_is_resynced() {
     }
 }
 
-/// Either node, at any step, by loss of power or as a process; or the connection. At the end both have the new size.
+/// Either node or both lose power, or the connection is cut, at any step of the resize. Both end with the new size.
 #[test]
 fn whoever_dies_while_a_volume_grows_nothing_is_lost_and_both_come_to_one_size() {
     let mut sizes = std::collections::BTreeSet::new();
@@ -116,7 +116,8 @@ fn whoever_dies_while_a_volume_grows_nothing_is_lost_and_both_come_to_one_size()
     assert!(sizes.len() > 1, "it was cut before and after the size was agreed on: {sizes:?}");
 }
 
-/// Nobody sees it grow. The nodes find their metadata, whoever dies while it moves; and the volume can grow.
+/// The disks grow while no daemon runs. The nodes find their metadata even if one dies while moving it, and the volume
+/// can then grow.
 #[test]
 fn disks_that_grow_while_the_nodes_are_down_are_found_again() {
     for seed in 500..512 {
@@ -127,7 +128,7 @@ fn disks_that_grow_while_the_nodes_are_down_are_found_again() {
         story.run_for(SECOND);
         let sectors = story.grow_disks();
         for _ in 0..seed % 3 {
-            // It comes up and dies again while its metadata moves.
+            // The node starts and dies again while it moves its metadata.
             story.world.start(0);
             story.until_device_free(0);
             story.bring_up(0);
@@ -140,7 +141,7 @@ fn disks_that_grow_while_the_nodes_are_down_are_found_again() {
         story.until_in_sync();
         story.promote(0, false);
         if !both_have(&story.world, sectors) {
-            // A disk that comes while the nodes are connected takes the size that there is.
+            // A disk that attaches while the nodes are connected adopts the current size.
             story.resize(0, None);
             story.until_obeyed();
         }

@@ -1,4 +1,4 @@
-//! A resync on its way: its words come late, are given up, or are not the last.
+//! Scenarios for a running resync: interruptions, late packets and the rate.
 
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::settings::ResyncSettings;
@@ -33,7 +33,8 @@ fn resync_interrupted_resumes() {
     }
 }
 
-/// The target's disk is busy while the source, for whom the resync has begun, mirrors a write; then the connection is gone.
+/// The source has started the resync and replicates a write, while the target's disk is stalled before it stores the
+/// resync ID. Then the connection is cut.
 #[test]
 fn a_write_of_a_resync_that_was_never_named_stays_off_the_disk() {
     for seed in 60..66 {
@@ -61,7 +62,7 @@ fn a_write_of_a_resync_that_was_never_named_stays_off_the_disk() {
     }
 }
 
-/// The source's operator asked for a slow resync, the target's for a fast one: the peer's word counts, on either side.
+/// One node is configured for a slow resync and the other for a fast one. Each uses the rate that its peer sent.
 #[test]
 fn a_resync_keeps_the_pace_that_the_peer_told() {
     for (seed, slow_node) in [(120, 0), (121, 1)] {
@@ -75,13 +76,13 @@ fn a_resync_keeps_the_pace_that_the_peer_told() {
         let since = story.world.now;
         story.until_in_sync();
         let seconds = (story.world.now - since) / SECOND;
-        // Node 1 is the target, and asks as node 0 told it: 6 MiB.
+        // Node 1 is the target, and requests the 6 MiB at the rate that node 0 sent.
         assert_eq!(seconds >= 15, slow_node == 0, "seed {seed}: {seconds} s");
         story.end();
     }
 }
 
-/// Writes of a resync that was given up reach the target's cache when the next one is under way, which finds them equal.
+/// Writes of an aborted resync reach the target's cache during the next resync, whose checksums then find them equal.
 #[test]
 fn equal_blocks_count_only_once_they_are_durable() {
     let places = [0, 64, 128, 192, 256, 320];

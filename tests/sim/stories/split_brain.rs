@@ -1,4 +1,4 @@
-//! A split brain is solved, and what its loser had can be had back.
+//! Scenarios in which a split brain is resolved and an undo snapshot preserves the discarded data.
 
 use shimai::model::ids::RequestId;
 use shimai::model::state::{ConnectionState, DiskState};
@@ -10,15 +10,16 @@ use super::Story;
 use crate::contents::Contents;
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
 
-/// The loser.
+/// The node whose data is discarded.
 pub(super) const B: usize = 1;
 
-/// Both wrote apart, in other blocks and in the same; B is Secondary and alone. What its disk holds.
+/// Makes both nodes write overlapping and distinct blocks while disconnected, and leaves `B` Secondary. Also returns
+/// the contents of `B`'s disk.
 pub(super) fn diverged(seed: u64) -> (Story, Contents) {
     diverged_with(Profile::plain(seed, 16))
 }
 
-/// Of a second volume it is the same.
+/// Like `diverged`, for every volume of `profile`.
 fn diverged_with(profile: Profile) -> (Story, Contents) {
     let mut story = Story::serving(profile);
     let volumes = story.world.volumes();
@@ -61,7 +62,7 @@ fn give_up(story: &mut Story) {
     }
 }
 
-/// The image, as it is exported.
+/// Reads `B`'s undo image as its export would serve it.
 fn image(story: &mut Story, sectors: u64) -> Vec<u8> {
     story.world.undo_replies.clear();
     for first in (0..sectors).step_by(1000) {
@@ -88,7 +89,7 @@ fn the_losers_image_stays_while_the_winner_goes_on_writing() {
         let (mut story, before) = diverged(seed);
         give_up(&mut story);
         story.until_connected(0);
-        // While it is kept, and after: blocks that differ, and blocks that did not.
+        // Write during and after the snapshot, to blocks that differ and blocks that did not.
         for round in 0..40 {
             story.write(0, (round * 37 % 60) * 128, 24);
             story.run_for(5 * MILLISECOND);
@@ -107,7 +108,7 @@ fn a_loser_that_dies_in_the_middle_has_its_image_still() {
     for seed in 710..722 {
         let (mut story, before) = diverged(seed);
         give_up(&mut story);
-        // Before it is whole, at its seal, in the resync, near its end.
+        // Die before the snapshot is complete, at its sealing, during the resync, or near its end.
         let moment = [1, 3, 6, 10, 20, 60][(seed % 6) as usize];
         story.run_for(moment * MILLISECOND);
         if seed % 2 == 0 {
@@ -122,7 +123,7 @@ fn a_loser_that_dies_in_the_middle_has_its_image_still() {
         if story.facts(B).connection == ConnectionState::StandAlone
             || story.facts(0).connection < ConnectionState::Connected
         {
-            // Its word was forgotten with the process, if it had not been carried out.
+            // If `--discard-my-data` had not taken effect, it was lost with the process.
             story.command(B, Command::Disconnect { force: true });
             story.run_for(100 * MILLISECOND);
             give_up(&mut story);
@@ -155,8 +156,8 @@ fn without_room_the_loser_keeps_what_it_has() {
     }
 }
 
-/// Policies decide: B has changed fewer blocks, and loses. Each time the connection breaks or B dies at another moment, often
-/// after it has heard what the winner has changed.
+/// The policy discards `B`'s data, because `B` changed fewer blocks. Each run cuts the connection or kills `B` at
+/// another moment, often after `B` has received the winner's bitmap.
 #[test]
 fn a_decision_that_is_cut_off_comes_out_the_same() {
     for events in 0..800 {
@@ -189,7 +190,7 @@ fn a_decision_that_is_cut_off_comes_out_the_same() {
     }
 }
 
-/// There is room for what one volume loses, and not for the other's: neither is overwritten.
+/// There is space for only one volume's snapshot, so neither volume is overwritten.
 #[test]
 fn two_volumes_are_given_up_together_or_not_at_all() {
     for seed in 780..786 {
@@ -199,7 +200,7 @@ fn two_volumes_are_given_up_together_or_not_at_all() {
         let sectors = story.world.layouts[0].usable_sectors;
         let contents = |story: &Story| [0, 1].map(|volume| story.world.nodes[B].disks[volume].view.read(0, sectors));
         let before = contents(&story);
-        // Twelve places of two blocks there, and eight more that only the other node has written.
+        // Each volume needs twelve places of two blocks, and eight more blocks that only the other node wrote.
         story.world.nodes[B].stores.room = Some(40);
         give_up(&mut story);
         story.is_state(B, ConnectionState::StandAlone);
@@ -212,7 +213,7 @@ fn two_volumes_are_given_up_together_or_not_at_all() {
     }
 }
 
-/// A younger split brain takes the place of an older one, and an image goes when it has come to its age.
+/// An undo snapshot is removed when its retention expires. The expiry of another snapshot number is ignored.
 #[test]
 fn an_image_ends() {
     let (mut story, _) = diverged(740);
@@ -231,7 +232,7 @@ fn an_image_ends() {
     story.end();
 }
 
-/// There is no room any more, and the power fails at that moment: a store that is found again has no hole.
+/// The snapshot runs out of space just as the power fails. If it is found again after the restart, it must be complete.
 #[test]
 fn an_image_that_is_given_up_is_not_found_again_with_a_hole() {
     let mut found = [0, 0];

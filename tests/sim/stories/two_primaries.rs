@@ -16,13 +16,13 @@ use crate::world::World;
 /// Sectors that both write.
 const SHARED: u64 = 40;
 
-/// A pair of Primaries, as fast as the seed says.
+/// Sets up two connected Primaries, with the speeds of `profile`.
 fn both(profile: Profile) -> Story {
     let mut profile = profile;
     profile.protocol = ReplicationProtocol::C;
     profile.peer.allow_two_primaries = true;
     profile.peer.version_max = 101;
-    // So many writes over each other on a slow disk take longer than the hasty wait.
+    // So many overlapping writes on a slow disk would exceed a short timeout.
     (profile.peer.timeout, profile.peer.ko_count) = (Duration::from_secs(6), 7);
     let mut story = Story::serving(profile);
     story.command(1, Order::Primary { force: false });
@@ -34,7 +34,7 @@ fn is_double(world: &World) -> bool {
     (0..2).all(|node| world.facts(node, 0).is_some_and(|facts| facts.role == Role::Primary))
 }
 
-/// Either writes, reads or flushes somewhere in what they share.
+/// Sends a random write, zeroing, read or flush on `node`, within the shared sectors.
 fn scribble(story: &mut Story, dice: &mut Rng, node: usize) {
     let sectors = dice.within(1, 20);
     let start = if dice.coin() { dice.below(SHARED - sectors) } else { dice.below(SHARED / 8) * 8 };
@@ -62,7 +62,7 @@ fn scribble_for_a_while(story: &mut Story, dice: &mut Rng) {
     }
 }
 
-/// Every write is answered, nobody loses the other, and both disks hold the same: one of the writes that came last.
+/// Every write gets a reply, the nodes stay connected, and both disks end with the same one of the last writes.
 #[test]
 fn what_both_write_at_once_is_the_same_on_both_at_the_end() {
     let (mut superseded, mut retried) = (0, 0);
@@ -88,7 +88,7 @@ fn what_both_write_at_once_is_the_same_on_both_at_the_end() {
     assert!(superseded > 100 && retried > 100, "they met: {superseded}, {retried}");
 }
 
-/// One takes the other's data, while both write on.
+/// One Primary is the resync target while both keep writing.
 #[test]
 fn two_primaries_write_what_a_resync_moves() {
     for seed in 400..460 {
@@ -113,7 +113,7 @@ fn two_primaries_write_what_a_resync_moves() {
     }
 }
 
-/// The second one steps back while the first goes on writing; and comes again.
+/// The second Primary is demoted and promoted again while the first keeps writing.
 #[test]
 fn one_of_two_primaries_steps_back_under_load() {
     for seed in 500..520 {
@@ -135,7 +135,8 @@ fn one_of_two_primaries_steps_back_under_load() {
     }
 }
 
-/// It has writes of the other in its cache, which only the end of the connection tells the other. Its applications notice nothing.
+/// The failed disk had the peer's writes in its cache, which only a disconnect can report to the peer. Applications see
+/// no errors.
 #[test]
 fn a_primary_whose_disk_fails_goes_on_with_the_others() {
     let mut rejoined = 0;
@@ -159,7 +160,8 @@ fn a_primary_whose_disk_fails_goes_on_with_the_others() {
     assert!(rejoined > 4, "the connection had to end in some: {rejoined}");
 }
 
-/// Neither hears who comes first. What each has answered stays on its own disk, although the other's write was there already.
+/// Neither node learns which write won. Each keeps its own acknowledged write, although the other's had already
+/// arrived.
 #[test]
 fn what_is_answered_after_a_parting_is_not_overwritten_by_the_other() {
     for seed in 0..8 {
@@ -179,7 +181,7 @@ fn what_is_answered_after_a_parting_is_not_overwritten_by_the_other() {
     }
 }
 
-/// It waits for the source, and the source can only come back when everything that it had sent is written.
+/// The suspended write waits for the source, which can reconnect only after everything that it sent has been written.
 #[test]
 fn a_frozen_write_lets_pass_what_the_other_had_sent() {
     for seed in (0..24).step_by(3) {
@@ -209,8 +211,8 @@ fn a_write_that_is_done_anew_after_a_thaw_meets_one_of_the_other() {
     }
 }
 
-/// The second Primary is the target of a paused resync, and its write to sector 64 is not acknowledged. With a seed that three
-/// divides it freezes without its source.
+/// Makes the second Primary the target of a paused resync, with an unacknowledged write to sector 64. If `seed` is a
+/// multiple of three, it suspends I/O when it loses its source.
 fn with_a_target_that_writes(seed: u64) -> Story {
     let mut profile = Profile::plain(seed, 16);
     profile.peer.allow_two_primaries = true;
@@ -234,7 +236,7 @@ fn withhold_answers(story: &mut Story, nodes: &[usize]) {
     }
 }
 
-/// The link is cut, with what was withheld on it.
+/// Cuts the link, dropping the held packets, and waits until both nodes notice.
 fn part(story: &mut Story) {
     let sessions = story.world.watch.sessions;
     story.world.drop_kept();
@@ -242,7 +244,7 @@ fn part(story: &mut Story) {
     story.until("both have noticed", |world| world.watch.sessions >= sessions + 2);
 }
 
-/// The other's disk got it, went, and came back as an old one; ours fails it only then.
+/// The peer's disk got the write, then detached and returned stale. Only then does the local disk fail the write.
 #[test]
 fn a_write_is_not_answered_by_a_disk_that_has_been_away_since() {
     for seed in 0..8 {
@@ -254,7 +256,7 @@ fn a_write_is_not_answered_by_a_disk_that_has_been_away_since() {
     }
 }
 
-/// It gives up the disk that it was attaching, and with that the connection. That is no disagreement.
+/// The node abandons its attach, and with it the connection. This is not a conflict, so it reconnects.
 #[test]
 fn a_primary_that_parts_over_an_old_disk_connects_again() {
     let mut story = both(Profile::plain(0, 16));
@@ -266,7 +268,8 @@ fn a_primary_that_parts_over_an_old_disk_connects_again() {
     story.until_connected(1);
 }
 
-/// The first node's disk takes a second for three writes, and fails them if it is told to.
+/// Stalls three writes on the first node's disk for a second, while the second node detaches and reattaches. With
+/// `fails`, the writes fail.
 fn stall_while_the_other_disk_goes_and_comes(story: &mut Story, fails: bool) -> [u64; 3] {
     story.write(0, 64, 8);
     story.until_answered();

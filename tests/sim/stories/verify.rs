@@ -1,4 +1,4 @@
-//! An online verify: it finds what differs, all of it and nothing else.
+//! Scenarios for online verify, which must find all differences and nothing else.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ impl Story {
     }
 }
 
-/// Bytes of the Secondary's disk change behind the machine's back. Either node may ask.
+/// The Secondary's disk is silently corrupted. Either node may start the verify.
 #[test]
 fn what_a_disk_has_changed_by_itself_is_found_and_repaired_from_the_primary() {
     let planted = BTreeSet::from([1, 2, 3, 100, 2000]);
@@ -48,10 +48,10 @@ fn what_a_disk_has_changed_by_itself_is_found_and_repaired_from_the_primary() {
         }
         story.until_answered();
         story.until_in_sync();
-        // The laws know nothing of such disks.
+        // The invariants do not know about this corruption.
         story.world.watch.void = true;
         for block in &planted {
-            // The last sector of a block counts like the first.
+            // Corruption in a block's last sector must be found like that in its first.
             let sector = block * 8 + (block % 2) * 7;
             story.world.nodes[1].disks[0].prepare(sector * 512, &Bytes::from(vec![0xee; 512]));
         }
@@ -73,7 +73,7 @@ fn what_a_disk_has_changed_by_itself_is_found_and_repaired_from_the_primary() {
     }
 }
 
-/// Applications write where it compares, before and behind it: none of that is a difference.
+/// Applications write at, ahead of and behind the verify position. None of those writes may count as a difference.
 #[test]
 fn writes_on_their_way_are_no_differences() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
@@ -101,7 +101,7 @@ fn writes_on_their_way_are_no_differences() {
     }
 }
 
-/// The connection goes in the midst; the next verify goes on from there.
+/// The connection is cut halfway, and the next verify resumes from there.
 #[test]
 fn a_verify_that_is_cut_off_goes_on() {
     for seed in 330..334 {

@@ -1,4 +1,4 @@
-//! Writes and reads under way while something else happens.
+//! Scenarios in which detaches, stalls and power losses hit requests in flight.
 
 use shimai::model::state::DiskState;
 use shimai::replica::event::Command;
@@ -10,7 +10,7 @@ use crate::world::World;
 
 const PROTOCOLS: [ReplicationProtocol; 3] = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
 
-/// A flush closes an epoch whose writes are still under way on a disk that is being detached.
+/// A flush closes an epoch whose writes are still in flight on a disk that is being detached.
 #[test]
 fn an_epoch_of_a_disk_that_is_being_detached_is_flushed_before_it_is_confirmed() {
     for seed in 70..90 {
@@ -32,7 +32,7 @@ fn an_epoch_of_a_disk_that_is_being_detached_is_flushed_before_it_is_confirmed()
     }
 }
 
-/// A disk that takes nothing for a while does not make its node take the whole stream into memory.
+/// A node with a stalled disk must not buffer the whole replication stream in memory.
 #[test]
 fn a_secondary_with_a_slow_disk_stops_reading_and_goes_on() {
     let mut stopped = 0;
@@ -56,7 +56,7 @@ fn a_secondary_with_a_slow_disk_stops_reading_and_goes_on() {
     assert!(stopped > 0, "no link was fast enough to be stopped");
 }
 
-/// The peer answers pings, but a read that a diskless Primary has asked it for never ends.
+/// The peer answers pings, but never completes a read for the diskless Primary.
 #[test]
 fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
     for seed in 110..114 {
@@ -65,7 +65,7 @@ fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
         story.until_answered();
         story.world.command(0, Command::Detach { volume: 0, force: false });
         story.until_disk(0, DiskState::Diskless);
-        // The peer begins its generation, and tells it.
+        // Let the peer start its new generation and report it.
         story.run_for(SECOND);
         let stalled_until = story.world.now + 60 * SECOND;
         story.world.nodes[1].stalled_until = stalled_until;
@@ -79,7 +79,7 @@ fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
     }
 }
 
-/// Both have more to send than they like to keep, and each reads on all the same.
+/// Both nodes have full send queues, and each must keep reading anyway.
 #[test]
 fn two_nodes_with_much_to_send_do_not_wait_for_each_other() {
     let mut story = Story::serving(Profile::plain(370, 200));
@@ -100,7 +100,7 @@ fn two_nodes_with_much_to_send_do_not_wait_for_each_other() {
     story.end();
 }
 
-/// A Primary without a disk flushes, and its peer loses power with what it has acknowledged in its cache.
+/// A diskless Primary flushes, and its peer loses power with acknowledged writes still in its cache.
 #[test]
 fn a_flush_means_what_it_says_although_the_only_disk_lost_power() {
     for (seed, protocol) in (300..324).step_by(3).flat_map(|seed| PROTOCOLS.map(|protocol| (seed, protocol))) {
