@@ -19,7 +19,7 @@ fn run(log: &mut ActivityLog, token: u64, range: Range) {
 }
 
 #[test]
-fn records_are_those_of_the_format_s_sample() {
+fn planned_records_match_the_format_sample() {
     let mut log = ActivityLog::new(67, 0);
     assert_eq!(log.begin(1, ExtentIndex(3), ExtentIndex(3)), Begin::Queued);
     assert_eq!(log.begin(2, ExtentIndex(5), ExtentIndex(5)), Begin::Queued);
@@ -38,7 +38,7 @@ fn records_are_those_of_the_format_s_sample() {
 }
 
 #[test]
-fn the_least_recently_used_extent_goes() {
+fn least_recently_used_extent_is_evicted() {
     let mut log = ActivityLog::new(67, 0);
     for extent in 0..67 {
         run(&mut log, 0, one(extent));

@@ -195,7 +195,7 @@ impl World {
 }
 
 #[test]
-fn whatever_happens_recovery_names_every_extent_being_written() {
+fn recovery_finds_every_extent_in_flight_under_random_operations() {
     for seed in 0..10 {
         let mut world = World::new(seed, SLOTS_MIN, [2, 8][seed as usize % 2], 300);
         (0..400).for_each(|_| world.step());

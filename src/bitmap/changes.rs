@@ -113,7 +113,7 @@ mod tests {
     proptest! {
         /// Positions are in half granules, around a page boundary.
         #[test]
-        fn what_was_marked_or_is_not_known_has_changed(
+        fn marked_ranges_and_bytes_beyond_the_known_size_count_as_changed(
             marks in vec((0..400u64, 1..150u64), 0..4), known in 0..500u64, from in 0..400u64, count in 1..400u64,
         ) {
             let byte = |half: u64| (2 * PAGE_BITS - 200 + half) * GRANULE_BYTES / 2;

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_interleave_as_the_tool_that_owns_the_format_writes_them() {
+    fn slots_are_interleaved_as_drbdmeta_writes_them() {
         let slots: [&[u64]; 3] = [
             &[0x1111_1111_2222_2222, 0x3333_3333_4444_4444, 0],
             &[0xaaaa_aaaa_bbbb_bbbb, 0xcccc_cccc_dddd_dddd, 0],

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_path_is_meant_from_where_it_was_typed() {
+    fn relative_config_path_is_resolved_against_the_working_directory() {
         let here = std::env::current_dir().expect("tests run somewhere");
         assert_eq!(
             path_for_daemon(Path::new("pair.res")).ok(),
@@ -235,13 +235,13 @@ mod tests {
     }
 
     #[test]
-    fn text_goes_out_and_done_is_zero() {
+    fn text_reply_goes_to_stdout_and_done_exits_with_zero() {
         let answer = printed(vec![Response::Text("Primary/Secondary".into()), Response::done()]);
         assert_eq!(answer, (Some(0), "Primary/Secondary\n".into(), String::new()));
     }
 
     #[test]
-    fn a_refusal_reads_as_drbds_and_names_what_helps() {
+    fn refusal_prints_drbd_message_and_next_command() {
         let refusal = Response::refused(StateRefusal::NoUpToDateDisk, Some("connect data".into()));
         let (exit, out, err) = printed(vec![refusal]);
         assert_eq!((exit, out.as_str()), (Some(17), ""));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_exit_code_tells_what_became_of_a_command_that_nobody_reads_of() {
+    fn exit_code_reports_the_outcome_when_output_is_closed() {
         let waiting = || Response::Progress {
             sentence: "waiting for bravo".into(),
             percent: None,
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_an_end_is_an_error() {
+    fn reply_without_final_response_is_an_error() {
         assert_eq!(printed(vec![Response::Text("Primary".into())]).0, None);
     }
 }

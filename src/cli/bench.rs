@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_spread_and_below_the_bound() {
+    fn random_numbers_are_spread_and_below_the_bound() {
         let mut random = Random::new(7);
         let mut seen = [0; 10];
         (0..1000).for_each(|_| seen[random.below(10) as usize] += 1);

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_those_of_the_table() {
+    fn arguments_come_from_the_option_table() {
         let found = request("shimai disk-options --c-max-rate=4M --disk-flushes --md-flushes=no data/1").unwrap();
         let expected = [("c-max-rate", "4M"), ("disk-flushes", "yes"), ("md-flushes", "no")];
         assert!(found.options.set.iter().map(|(name, value)| (&**name, &**value)).eq(expected));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_cannot_be_is_refused_with_what_can() {
+    fn invalid_value_is_refused_with_the_allowed_range() {
         let error = request("shimai net-options --ping-int=700 data").unwrap_err();
         assert!(error.contains("1 to 120"), "{error}");
         assert!(request("shimai disk-options --size=1G data").is_err());

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_read_to_its_end() {
+    fn reply_is_read_up_to_the_final_response() {
         let lines = vec![encode(&progress("attaching")), encode(&Response::done())];
         let (_folder, path, handle) = daemon(lines);
         let request = Request::new(Verb::Up, Some("data"));
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_says_what_it_waited_for() {
+    fn timeout_error_names_the_last_progress_message() {
         let (_folder, path, handle) = daemon(vec![encode(&progress("waiting for bravo"))]);
         let request = Request::new(Verb::Connect, Some("data"));
         let mut answer = ask(&path, request, Some(Duration::from_millis(50))).expect("the daemon listens");
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_goes_away_is_told_from_one_that_is_not_there() {
+    fn broken_connection_and_absent_daemon_give_different_errors() {
         let (folder, path, handle) = daemon(Vec::new());
         let mut answer = ask(&path, Request::new(Verb::Down, None), None).expect("the daemon listens");
         drop(handle.join());
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_is_about_to_listen_is_waited_for() {
+    fn client_waits_for_a_daemon_that_holds_its_lock_without_a_socket() {
         let (folder, path, handle) = daemon(vec![encode(&Response::done())]);
         let lock = std::fs::File::create(folder.path().join("shimaid.lock")).expect("the folder is ours");
         lock.lock().expect("nobody else has it");
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_on_another_file_is_no_daemon() {
+    fn lock_on_another_file_is_not_taken_for_the_daemon_lock() {
         let file = tempfile::tempfile().expect("there is room").metadata().expect("it is open");
         let (device, inode) = (file.dev(), file.ino());
         let (major, minor) = (nix::sys::stat::major(device), nix::sys::stat::minor(device));

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dump_of_one_resource_is_its_part_of_the_whole() {
+    fn dump_of_one_resource_is_its_section_of_the_full_dump() {
         let text = "# t\n\n# resource a on n: not ignored\n# defined at t:1\nresource a {\n}\n\n# resource ab on n: x\nresource ab {\n}\n";
         assert_eq!(section(text, "a"), "# resource a on n: not ignored\n# defined at t:1\nresource a {\n}\n");
         assert_eq!(section(text, "ab"), "# resource ab on n: x\nresource ab {\n}\n");

@@ -251,7 +251,7 @@ mod tests {
     use crate::control::split_brain::Divergence;
 
     #[test]
-    fn only_what_the_peer_is_known_to_have_is_asked_about() {
+    fn invalidate_remote_warns_only_about_known_peer_writes() {
         let theirs =
             |bytes| Divergence { generation: String::new(), since: None, bytes, ranges: vec![], ranges_left: 0 };
         let volume = |number, theirs: Option<Divergence>| {
@@ -317,7 +317,7 @@ mod tests {
     const USED: &str = "1234567890ABCDEE";
 
     #[test]
-    fn a_force_that_gives_nothing_up_is_not_asked_about() {
+    fn forced_promotion_without_data_loss_needs_no_confirmation() {
         for (disk, connection, peer_disk, generation) in [
             ("Inconsistent", "Connected", "Inconsistent", BLANK),
             ("Inconsistent", "WFConnection", "DUnknown", BLANK),
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_daemon_cannot_tell_counts_as_something_to_lose() {
+    fn failed_daemon_query_counts_as_possible_data_loss() {
         let failed = || Response::Failed { code: None, exit: 20, sentence: "logs: gave up".into(), next: None };
         let reports = |found: &[SplitBrainReport]| Response::Text(serde_json::to_string(found).unwrap());
         let statuses = || Response::Status(vec![status("UpToDate", "WFConnection", "DUnknown", None)]);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_force_says_what_it_gives_up() {
+    fn forced_promotion_warning_describes_the_discarded_data() {
         let case = |disk, connection, peer_disk, away, generation, theirs, expected: &str| {
             let status = status(disk, connection, peer_disk, away);
             let found = given_up(&status, &report(generation, theirs), Duration::from_secs(951_782_417));

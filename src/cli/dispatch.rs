@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_usage_is_told_from_a_configuration_that_cannot_be_read() {
+    fn usage_errors_exit_with_one_and_help_with_zero() {
         let exit = |line: &str| usage_exit(&Arguments::try_parse_from(line.split(' ')).unwrap_err());
         for line in ["shimai nosuch", "shimai down", "shimai down data/x", "shimai status --nosuch", "shimai"] {
             assert_eq!(exit(line), 1, "{line}");
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn error_message_includes_each_cause_once() {
         let source = std::io::Error::other("no room");
         let unreachable = ClientError::Unreachable { path: "/x".into(), source };
         let error = Err::<(), _>(unreachable).context("cannot start").unwrap_err();

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_asks_for_help_gets_nothing_else() {
+    fn help_request_is_recognized_anywhere_in_a_manager_command() {
         let case = |line: &str, expected: Option<&str>| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             assert_eq!(asked(&words).map(|words| words.join(" ")).as_deref(), expected, "{line}");

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_names_itself_and_writes_through_unless_it_is_told_not_to() {
+    fn export_name_has_client_id_and_writethrough_unless_writeback() {
         for (writeback, export) in [(false, "data/1/writethrough/client=b-3"), (true, "data/1/client=b-3")] {
             let options = Map {
                 uri: "nbd://vip/data/1".into(),

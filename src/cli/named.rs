@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(["data", "minor-", "minor-x"].map(minor), [None; 3]);
     }
     #[test]
-    fn a_peer_of_the_resource_means_the_resource() {
+    fn resource_colon_peer_target_resolves_to_the_resource() {
         let case = |resource: &str, typed: &str| {
             let named = of_peer(&config(resource), "alpha", typed.parse().unwrap());
             named.map(|target| (target.resource.unwrap_or_default(), target.volume))

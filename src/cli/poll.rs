@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_are_told_after_the_dump_and_only_where_they_differ() {
+    fn poll_prints_only_changed_counters_and_only_after_the_dump() {
         let (sender, arrived) = sync_channel(LINES_MAX);
         let asked = ["n\nx\n", "n\n", "n"];
         listen(asked[0].as_bytes(), &sender);

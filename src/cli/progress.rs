@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_tells_what_how_far_how_fast_and_how_long() {
+    fn progress_line_shows_operation_percent_rate_and_time_left() {
         assert_eq!(rendered(&HALF_WAY), "resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left");
         let done = Progress { percent: Some(100.0), seconds_left: None, rate_bytes_per_s: Some(5 << 19), ..HALF_WAY };
         assert_eq!(rendered(&done), "resync of data [====================] 100.0%  2.5 MiB/s");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn elsewhere_only_news_is_written() {
+    fn non_terminal_output_gets_only_significant_updates() {
         let at = |percent| Progress { percent: Some(percent), rate_bytes_per_s: None, seconds_left: None, ..HALF_WAY };
         let other = Progress { sentence: "waiting for bravo", ..at(0.0) };
         let text = shown(false, 80, &[at(1.0), at(5.0), at(11.5), at(12.0), other]);

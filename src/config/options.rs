@@ -524,7 +524,7 @@ mod tests {
     use crate::config::number;
 
     #[test]
-    fn every_name_stands_once_in_its_section() {
+    fn option_names_are_unique_within_a_section() {
         for (at, spec) in TABLE.iter().enumerate() {
             for name in spec.aliases.iter().chain([&spec.name]) {
                 let found = TABLE.iter().position(|other| {

@@ -127,7 +127,7 @@ fn hosts_match_without_case_and_by_short_name() {
 
 /// Choosing the first match could use another machine's disk.
 #[test]
-fn two_hosts_that_fit_are_not_chosen_from() {
+fn node_name_that_matches_two_hosts_is_an_error() {
     let two = TWO.replace("on alice", "on n.one.example").replace("on bob", "on n.two.example");
     let config = good(&format!("resource r {{ {two} }}"));
     let error = config.resolve("r", "n").expect_err("either could be meant").to_string();
@@ -137,7 +137,7 @@ fn two_hosts_that_fit_are_not_chosen_from() {
 
 /// `common` uses the DRBD 9 form, and the resource the DRBD 8.4 form.
 #[test]
-fn the_strictest_fencing_counts_wherever_it_stands() {
+fn strictest_fencing_policy_of_net_and_disk_applies() {
     let text = format!(
         "common {{ net {{ fencing dont-care; }} }} resource r {{ disk {{ fencing resource-and-stonith; }} {TWO} }}"
     );
@@ -146,7 +146,7 @@ fn the_strictest_fencing_counts_wherever_it_stands() {
 }
 
 #[test]
-fn a_resource_for_others_says_for_whom() {
+fn resolve_error_lists_the_hosts_or_the_defined_resources() {
     let error = good(&format!("resource r {{ {TWO} }}")).resolve("r", "carol").expect_err("carol is not named");
     assert_eq!(error.to_string(), "resource \"r\" is not for node \"carol\"; it names alice, bob");
     let error = good(&format!("resource r {{ {TWO} }}")).resolve("x", "alice").expect_err("x is not defined");
@@ -213,7 +213,7 @@ fn two_hosts_without_node_ids_get_them_from_their_addresses() {
 }
 
 #[test]
-fn timeouts_of_starting_do_not_grow() {
+fn startup_timeouts_are_capped_at_wfc_timeout() {
     let startup = |text: &str| {
         let config = good(&format!("resource r {{ startup {{ {text} }} {TWO} }}"));
         config.resolve("r", "alice").expect("alice is named").startup
@@ -226,7 +226,7 @@ fn timeouts_of_starting_do_not_grow() {
 }
 
 #[test]
-fn includes_are_read_once_beside_their_file() {
+fn includes_are_read_once_and_relative_to_the_including_file() {
     let mut files = MemoryFiles::single("etc/main.conf", "include \"d/*.res\"; include d/a.res;");
     files.0.insert("etc/d/a.res".to_owned(), format!("resource a {{ {TWO} }}").into_bytes());
     files.0.insert("etc/d/b.res".to_owned(), b"include \"nothing*\"; include ../main.conf;".to_vec());
@@ -240,7 +240,7 @@ fn includes_are_read_once_beside_their_file() {
 }
 
 #[test]
-fn faults_name_their_place_the_range_and_the_nearest_name() {
+fn errors_give_position_range_and_closest_name() {
     refused(
         "resource r { net { ping-itn 3; } }",
         "main.conf:1:20: unknown name \"ping-itn\" in section net; did you mean \"ping-int\"?",
@@ -273,7 +273,7 @@ fn two_volumes_never_share_a_disk() {
 }
 
 #[test]
-fn three_hosts_without_a_connection_have_no_meaning() {
+fn three_hosts_without_a_connection_fail_to_resolve() {
     let host = |name: &str, id: u8| format!("on {name} {{ node-id {id}; address 10.0.0.{id}:7789; }}");
     let text = format!(
         "resource r {{ device minor 0; disk /dev/a; {} {} {} }}",
@@ -288,7 +288,7 @@ fn three_hosts_without_a_connection_have_no_meaning() {
 }
 
 #[test]
-fn what_cannot_be_negated_is_told_so() {
+fn negating_a_non_boolean_option_is_an_error() {
     refused(
         "common { net { no-timeout; } }",
         "main.conf:1:16: there is no \"no-timeout\": timeout is not a boolean option; it takes 1 to 600 (tenths of a second)",
@@ -296,7 +296,7 @@ fn what_cannot_be_negated_is_told_so() {
 }
 
 #[test]
-fn a_percent_sign_stands_in_ipv6_addresses_only() {
+fn percent_sign_is_valid_only_in_ipv6_addresses() {
     let text =
         TWO.replace("address 10.0.0.1", "address ipv6 [fe80::1%eth0]").replace("10.0.0.2", "ipv6 [fe80::2%eth0]");
     let resource = good(&format!("resource r {{ {text} }}")).resolve("r", "alice").expect("alice is named");
@@ -308,7 +308,7 @@ fn a_percent_sign_stands_in_ipv6_addresses_only() {
 }
 
 #[test]
-fn a_missing_configuration_has_no_place_in_it() {
+fn missing_configuration_error_has_no_position() {
     let errors = Config::load("absent.conf", &MemoryFiles::single("main.conf", "")).expect_err("it is not there");
     assert_eq!(messages(&errors), "cannot read the configuration absent.conf: No such file");
     assert!(errors[0].is_unreadable_configuration());
@@ -332,7 +332,7 @@ fn lint_names_what_has_no_effect() {
 }
 
 #[test]
-fn lint_passes_over_nothing() {
+fn lint_reports_every_ignored_or_unsupported_setting() {
     let three = |more: &str| {
         let host = |name: &str, id: u8| format!("on {name} {{ node-id {id}; address 10.0.0.{id}:7789; }}");
         let hosts = [("alice", 1), ("bob", 2), ("carol", 3)].map(|(name, id)| host(name, id)).concat();
@@ -541,7 +541,7 @@ fn lint_names_options_that_do_not_go_together() {
 }
 
 #[test]
-fn what_is_inherited_is_judged_where_it_counts_and_said_once() {
+fn inherited_options_are_linted_per_scope_and_reported_once() {
     let host = |number: u8, port: u16| {
         format!(
             "on h{number} {{ node-id {number}; device /dev/drbd{port}; disk /dev/sd{port}; address 10.0.0.{number}:{port}; }}"
@@ -678,7 +678,7 @@ proptest! {
 }
 
 #[test]
-fn what_a_dump_could_not_say_or_a_check_not_end_is_refused() {
+fn invalid_zone_long_device_name_and_too_many_hosts_are_refused() {
     let names: Vec<String> = (0..65).map(|number| format!("h{number}")).collect();
     for (inside, words) in [
         (r#"floating ipv6 [::1%";"]:1;"#.to_owned(), "not a valid IP address"),

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_typed_counts_whatever_is_written_where() {
+    fn override_wins_over_every_configured_scope() {
         let rate = |volume, value: &str| typed(Settable::Disk, volume, "c-max-rate", value);
         assert_eq!(rates(&[]), [4, 4]);
         assert_eq!(rates(&[rate(None, "9M")]), [9, 9]);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_of_all_options_are_values_of_theirs() {
+    fn defaults_of_all_options_are_valid_overrides() {
         for of in Settable::ALL {
             let typed: Vec<Typed> = Typed::defaults(of, None).collect();
             assert!(!typed.is_empty());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_option_takes_is_refused_in_words() {
+    fn invalid_override_is_refused_with_a_message() {
         let error = |of, name, value| check_typed(of, name, value).unwrap_err().to_string();
         assert!(error(Settable::Net, "pingint", "5").contains("ping-int"));
         assert!(error(Settable::Net, "ping-int", "500").contains("500"));

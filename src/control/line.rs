@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_survive_the_line() {
+    fn responses_round_trip_through_one_line() {
         let cases = [
             Response::done(),
             Response::Progress {

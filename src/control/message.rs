@@ -427,14 +427,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_verb_has_a_name_of_its_own() {
+    fn verb_names_are_unique() {
         for (index, verb) in Verb::ALL.iter().enumerate() {
             assert!(Verb::ALL[..index].iter().all(|other| other.name() != verb.name()), "{verb} is there twice");
         }
     }
 
     #[test]
-    fn only_a_verdict_ends_an_answer() {
+    fn only_a_final_result_ends_a_reply() {
         assert!(Response::done().ends_answer());
         assert!(Response::refused(StateRefusal::TwoPrimaries, None).ends_answer());
         assert!(!Response::Text("Primary/Secondary".into()).ends_answer());

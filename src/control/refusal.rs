@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_lead_back_to_their_reasons() {
+    fn refusals_round_trip_through_their_numbers() {
         for &refusal in StateRefusal::ALL {
             assert_eq!(StateRefusal::from_number(refusal.number()), Some(refusal));
         }
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_reads_as_users_know_it() {
+    fn refusal_is_displayed_in_drbd_format() {
         assert_eq!(StateRefusal::NoUpToDateDisk.to_string(), "State change failed: (-2) Need access to UpToDate data");
     }
 }

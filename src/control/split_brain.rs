@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_tells_both_sides_and_what_helps() {
+    fn report_shows_both_nodes_and_the_next_command() {
         let side =
             |bytes, ranges| Divergence { generation: "A1".to_owned(), since: Some(7), bytes, ranges, ranges_left: 0 };
         let kept = KeptState {

@@ -364,7 +364,7 @@ mod tests {
     use crate::control::{Response, decode_response, encode};
 
     #[test]
-    fn a_status_survives_the_line_and_fits_many_times() {
+    fn status_round_trips_and_is_far_below_the_line_limit() {
         for status in [samples::pair(), samples::second_volume(), samples::syncing()] {
             let response = Response::Status(vec![status]);
             let line = encode(&response);

@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_holds_what_differs_and_no_more() {
+    fn plan_contains_only_the_differences() {
         let same = resource("", "", 7788);
         case(&same, "Connected", DiskState::UpToDate, &[]);
         case(&same, "WFConnection", DiskState::Diskless, &["attach data/0"]);
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_in_use_keeps_its_size() {
+    fn size_change_is_refused_while_attached() {
         let (now, wanted) = (resource("", "", 7788), resource("", "size 8M;", 7788));
         let refusal = other_size(&now, &status("Connected", DiskState::UpToDate), &wanted).unwrap();
         let words = "the size of data/0 cannot change while its disk is attached (it is not set, the configuration has \
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn net_options_change_with_the_peer_there() {
+    fn net_options_change_while_connected() {
         let steps = ["adjust data    # net", "connect data"];
         for net in ["protocol A;", "cram-hmac-alg sha1; shared-secret x;", "sndbuf-size 1M;", "rcvbuf-size 1M;"] {
             let wanted = resource(net, "", 7788);
@@ -507,21 +507,21 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_without_data_can_change_while_it_runs() {
+    fn on_no_data_accessible_changes_online() {
         let mut wanted = resource("", "", 7788);
         wanted.options.on_no_data_accessible = OnNoData::SuspendIo;
         case(&wanted, "Connected", DiskState::UpToDate, &["adjust data    # options"]);
     }
 
     #[test]
-    fn other_addresses_need_another_connection() {
+    fn changed_addresses_need_a_reconnect() {
         let steps = ["disconnect data && connect data    # addresses"];
         case(&resource("", "", 7799), "Connected", DiskState::UpToDate, &steps);
         case(&resource("", "", 7799), "StandAlone", DiskState::UpToDate, &steps);
     }
 
     #[test]
-    fn what_cannot_change_while_it_runs_needs_a_restart() {
+    fn changed_peer_set_needs_a_restart() {
         let mut wanted = resource("", "", 7788);
         wanted.peers[0].name = "charlie".into();
         case(&wanted, "Connected", DiskState::UpToDate, &["down data && up data    # the set of peers"]);

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_most_loses_its_oldest() {
+    fn host_with_most_connections_loses_its_oldest() {
         assert_eq!(greediest(&[1, 2, 3, 2, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]))), 1);
     }
 }

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_told_before_changes_but_not_before_their_resource() {
+    fn handler_lines_precede_changes_but_follow_resource_creation() {
         let status =
             r#"{"name": "old", "node_name": "alpha", "node_id": 0, "role": "Primary", "write_ordering": "flush"}"#;
         let before: Vec<ResourceStatus> = vec![serde_json::from_str(status).expect("a status")];
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_a_date_in_utc() {
+    fn timestamp_is_formatted_in_utc() {
         let rows = [
             (0, 0, "1970-01-01T00:00:00.000000+00:00"),
             (951_782_400, 7, "2000-02-29T00:00:00.000007+00:00"),

@@ -202,7 +202,7 @@ mod tests {
     use crate::cluster::status::Moment;
 
     #[test]
-    fn sentence_for_http_is_whole_but_for_its_values() {
+    fn timeline_for_http_hides_option_values() {
         let shown = |detail: &str| {
             let (at, kind, node, services) = (Moment(0), Kind::Configured, "root".into(), Vec::new());
             without_values(&Happening { number: 1, cause: None, at, kind, node, services, detail: detail.into() })

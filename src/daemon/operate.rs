@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resync_that_is_held_has_no_speed() {
+    fn paused_resync_reports_no_rate() {
         let shown = |is_held| match progress(&resyncing(is_held), "") {
             Response::Progress { percent, rate_bytes_per_s, seconds_left, .. } => {
                 (percent, rate_bytes_per_s, seconds_left)

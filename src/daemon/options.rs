@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_typed_is_kept_until_it_is_typed_again_or_taken_back() {
+    fn overrides_persist_until_replaced_or_reset() {
         let disk = |before, volume, set: &[(&str, &str)]| typed(before, Settable::Disk, volume, &options(set, false));
         let one = disk(vec![], None, &[("c-max-rate", "4M")]);
         let two = disk(one, Some(1), &[("c-max-rate", "5M")]);

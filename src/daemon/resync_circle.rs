@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn who_would_wait_for_itself_is_refused() {
+    fn resync_after_cycle_is_refused() {
         let straight = resources([("a", "-1"), ("b", "a/0"), ("c", "1")]);
         assert!(straight.iter().all(|wanted| refusal(&straight, wanted).is_none()));
         let round = resources([("a", "c"), ("b", "a/0"), ("c", "1")]);

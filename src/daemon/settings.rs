@@ -689,7 +689,7 @@ mod tests {
     }
 
     #[test]
-    fn every_unit_arrives_as_the_machine_wants_it() {
+    fn options_are_converted_to_the_replicas_units() {
         let disk =
             "resync-rate 33M; c-max-rate 700M; c-min-rate 4M; c-plan-ahead 15; c-fill-target 24k; c-delay-target 5;";
         let resource = resource("timeout 50; ping-timeout 7; connect-int 3; ping-int 4; sndbuf-size 1M;", disk, "");
@@ -734,7 +734,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_is_refused_in_words() {
+    fn unsupported_settings_are_refused_with_a_message() {
         let found = error(&resource("cram-hmac-alg whirlpool; shared-secret x;", "", ""));
         assert!(
             found.starts_with("resource data: cram-hmac-alg whirlpool is not supported; supported are md5, sha1"),
@@ -766,7 +766,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_a_link_is_meant_with_our_interface() {
+    fn link_local_peer_address_uses_the_local_interface() {
         let mut resource = resource("", "", "");
         resource.peers[0].my_address.host = "fe80::1%lo".into();
         resource.peers[0].address.host = "fe80::2%theirs0".into();
@@ -784,7 +784,7 @@ mod tests {
     }
 
     #[test]
-    fn the_strictest_fencing_of_the_volumes_counts_and_handlers_come_along() {
+    fn strictest_fencing_policy_applies_and_handlers_are_passed_on() {
         let handlers = "handlers { fence-peer \"/bin/fence now\"; quorum-lost x; outdate-peer y; }";
         let fencing = |resource: &Resource| settings(resource, [0; 32]).unwrap().peers[0].fencing;
         let mut both = resource("", "fencing resource-only;", handlers);
@@ -799,7 +799,7 @@ mod tests {
     }
 
     #[test]
-    fn what_promises_safety_and_is_not_served_is_refused() {
+    fn quorum_option_is_refused_if_there_is_a_peer() {
         let mut unsafe_alone = resource("", "", "");
         unsafe_alone.options.quorum = Quorum::Majority;
         let sentence = settings(&unsafe_alone, [0; 32]).unwrap_err().to_string();

@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_side_says_what_the_other_is_to_do() {
+    fn messages_name_the_command_to_run_on_the_peer() {
         let sides = |keeps_ours| Sides { name: "data", own: "alpha", peer: "bravo", keeps_ours, without_undo: false };
         assert!(sides(true).on_peer().contains("--keep alpha data"));
         assert!(sides(true).on_peer().contains("connect --discard-my-data data"));

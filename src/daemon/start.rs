@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_directory_is_made_for_us_alone_and_may_be_there_already() {
+    fn state_directory_is_created_private_and_may_already_exist() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a/b");
         for _ in 0..2 {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_directory_that_cannot_be_is_refused_with_what_to_do() {
+    fn unusable_state_directory_is_refused_with_advice() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         std::fs::write(&path, "").unwrap();

@@ -186,7 +186,7 @@ fn text(disks: &[PathBuf; 3]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thread_that_panicked_is_told_of_by_every_look_and_up_starts_it_again() {
+async fn panicked_thread_is_reported_by_every_query_and_restarted_by_up() {
     let world = World::new();
     world.ok(Verb::Up, "data").await;
     world.node.find("data").unwrap().panic();
@@ -219,7 +219,7 @@ async fn a_dead_resource_does_not_hide_the_split_brains_of_the_others() {
 
 /// Clients such as `socat` shut down their sending side after the last request, and still wait for the reply.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_sends_nothing_more_is_answered_and_who_has_closed_is_not_waited_for() {
+async fn half_closed_client_gets_its_reply_and_closed_client_is_dropped() {
     let world = World::new();
     world.ok(Verb::Up, "data").await;
     let ask = async |timeout_ms| {
@@ -243,7 +243,7 @@ async fn who_sends_nothing_more_is_answered_and_who_has_closed_is_not_waited_for
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_end_that_nobody_waits_for_any_more_goes_on() {
+async fn shutdown_continues_after_its_request_times_out() {
     let world = World::new();
     world.ok(Verb::Up, "data").await;
     let mut request = Request::new(Verb::Shutdown, None);
@@ -261,7 +261,7 @@ async fn an_end_that_nobody_waits_for_any_more_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_down_that_nobody_waits_for_any_more_does_not_leave_a_dead_resource() {
+async fn timed_out_down_leaves_no_dead_resource() {
     let world = World::new();
     world.ok(Verb::Up, "data").await;
     let given_up = world.ask_for(0, Verb::Down, "data").await;
@@ -278,7 +278,7 @@ async fn a_down_that_nobody_waits_for_any_more_does_not_leave_a_dead_resource() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_comes_up_after_a_down_that_was_given_up_stays() {
+async fn up_after_a_timed_out_down_stays_up() {
     let world = World::new();
     for _ in 0..5 {
         world.ok(Verb::Up, "data").await;
@@ -293,7 +293,7 @@ async fn what_comes_up_after_a_down_that_was_given_up_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_given_up_before_its_turn_does_not_come_true() {
+async fn request_that_times_out_waiting_for_the_lock_never_runs() {
     let world = World::new();
     let turn = world.node.lives.turn("data", Verb::Down, &Out::unread()).await;
     for verb in [Verb::Up, Verb::Adjust] {
@@ -325,7 +325,7 @@ async fn all_but_one_are_up() -> (World, BlockFile) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_does_not_answer_holds_up_its_own_resource_only() {
+async fn hung_disk_blocks_only_its_own_resource() {
     let (world, hanging) = all_but_one_are_up().await;
     world.wait_until_opening("data").await;
     assert!(world.ok(Verb::Role, "logs").await.text() == "Secondary/Unknown", "its disk has no metadata, but it is up");
@@ -344,7 +344,7 @@ async fn a_disk_that_does_not_answer_holds_up_its_own_resource_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_end_does_not_wait_for_a_disk_that_does_not_answer() {
+async fn shutdown_does_not_wait_for_a_hung_disk() {
     let world = World::new();
     let _hanging = world.hang("data0");
     world.ask_for(50, Verb::Up, "data").await;
@@ -357,7 +357,7 @@ async fn the_end_does_not_wait_for_a_disk_that_does_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_down_that_meets_the_end_of_the_daemon_comes_to_its_own_end() {
+async fn down_concurrent_with_shutdown_succeeds() {
     for _ in 0..5 {
         let world = World::new();
         world.ok(Verb::Up, "data").await;
@@ -370,7 +370,7 @@ async fn a_down_that_meets_the_end_of_the_daemon_comes_to_its_own_end() {
 
 /// A FIFO without a writer stands in for a hung disk, because opening it blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn looks_at_a_disk_that_does_not_answer_stop_nobody_else() {
+async fn show_gi_on_a_hung_disk_does_not_block_other_requests() {
     let world = World::new();
     let path = world.folder.path().join("data0");
     std::fs::remove_file(&path).unwrap();
@@ -399,7 +399,7 @@ async fn an_attach_and_an_adjust_at_the_same_time_do_not_wait_for_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_that_is_not_there_is_refused_and_nothing_is_done() {
+async fn unknown_volume_is_refused_without_any_change() {
     let world = World::new();
     for verb in [Verb::Up, Verb::ShowGi, Verb::GetGi, Verb::Why, Verb::DState, Verb::AdjustPlan, Verb::Adjust] {
         let told = world.ask(verb, "data/7").await;
@@ -440,7 +440,7 @@ async fn one_volume_can_come_up_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_resource_is_told_from_one_that_is_down() {
+async fn unknown_resource_is_distinguished_from_one_that_is_down() {
     let world = World::new();
     for verb in [Verb::Primary, Verb::Role, Verb::Down, Verb::Up, Verb::Why, Verb::Attach] {
         let told = world.ask(verb, "nosuch").await;
@@ -464,7 +464,7 @@ async fn a_resource_that_is_just_going_down_does_not_fail_the_status_of_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_the_configuration_does_not_name_hears_so() {
+async fn node_missing_from_the_configuration_gets_an_error() {
     let world = World::of("zulu", &[]);
     for verb in [Verb::Up, Verb::Adjust, Verb::Why, Verb::Primary, Verb::Role, Verb::Down, Verb::ShowGi] {
         let told = world.ask(verb, "all").await;
@@ -474,7 +474,7 @@ async fn a_node_that_the_configuration_does_not_name_hears_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_all_resources_each_that_failed_is_named_with_what_helps() {
+async fn all_reports_each_failed_resource_with_its_next_command() {
     let world = World::new();
     let both = world.ask(Verb::Secondary, "all").await;
     for words in ["data: Failure: (158)", "next: shimai up data", "logs: Failure: (158)", "next: shimai up logs"] {
@@ -530,7 +530,7 @@ async fn a_resource_is_not_taken_down_for_a_disk_that_cannot_be_used() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mistake_in_the_file_does_not_hide_what_runs() {
+async fn configuration_error_does_not_hide_running_resources() {
     let world = World::new();
     world.ok(Verb::Up, "data").await;
     let path = world.folder.path().join("pair.res");
@@ -543,7 +543,7 @@ async fn a_mistake_in_the_file_does_not_hide_what_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_tell_what_comes_up_and_what_goes_down() {
+async fn events_report_resources_coming_up_and_going_down() {
     let world = World::new();
     let mut now = Request::new(Verb::Events, Some("data"));
     now.options.now = true;

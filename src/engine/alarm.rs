@@ -72,7 +72,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_deadline_that_moves_on_costs_one_timer() {
+    fn advancing_deadline_needs_only_one_timer() {
         let (mut alarm, mut ring, now) = (Alarm::default(), Ring::new(8).unwrap(), clock::now());
         for millis in 0..1000 {
             let now = now + Duration::from_millis(millis);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_that_has_ended_counts_no_more() {
+    fn fired_timer_no_longer_covers_a_deadline() {
         let (mut alarm, mut ring, now) = (Alarm::default(), Ring::new(8).unwrap(), clock::now());
         alarm.patience(now, Some(now + SECOND), &mut ring);
         alarm.on_ended(0);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_finds_no_timer_limits_the_wait() {
+    fn wait_gets_a_timeout_if_no_timer_can_be_armed() {
         let (mut alarm, mut ring, now) = (Alarm::default(), Ring::new(8).unwrap(), clock::now());
         for hours in (1..=TIMERS_MAX as u32).rev() {
             assert_eq!(alarm.patience(now, Some(now + SECOND * 3600 * hours), &mut ring), None);

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_store_is_locked_and_the_refusal_says_by_whom() {
+    fn open_store_is_locked_and_the_refusal_names_the_process() {
         let directory = tempfile::tempdir().unwrap();
         let paths = paths(&directory);
         let opened = Opened::open(&paths, true, Duration::ZERO).unwrap();

@@ -122,7 +122,7 @@ mod tests {
     use crate::control::refusal::StateRefusal;
 
     #[test]
-    fn the_last_thing_that_took_the_disk_away_is_remembered() {
+    fn latest_cause_of_disk_loss_is_recorded() {
         let mut reasons = DiskReasons::new(1);
         let command = |reasons: &mut DiskReasons, id: u64, aim, result: Result<(), Refusal>| {
             reasons.begin(CommandId(id), 0, aim);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attach_that_nobody_waits_for_is_forgotten_only_while_it_can_still_be_taken_back() {
+    fn abandoned_attach_is_dropped_only_while_still_opening() {
         let mut reasons = DiskReasons::new(1);
         let refused = || Err(Refusal::from(StateRefusal::NoUpToDateDisk));
         reasons.failed(0, true, "No space left on device");

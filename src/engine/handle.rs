@@ -529,7 +529,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_helpers_word_waits_for_room_and_ends_with_the_resource() {
+    fn deliver_blocks_until_the_mailbox_has_room_or_is_closed() {
         let post = Post { mailbox: Mailbox::new(1).expect("a mailbox"), is_closed: Arc::new(AtomicBool::new(false)) };
         let deliver = |post: &Post| {
             let post = post.clone();

@@ -203,7 +203,7 @@ mod tests {
     use crate::control::status::samples::second_volume;
 
     #[test]
-    fn an_end_has_a_code_for_the_machine_and_a_status_for_those_who_watch() {
+    fn handler_exit_maps_to_an_exit_code_and_a_wait_status() {
         let rows = [
             (Some(Exit::Code(0)), Some(0), 0),
             (Some(Exit::Code(7)), Some(7), 0x700),

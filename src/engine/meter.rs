@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_add_up_and_what_hangs_counts_already() {
+    fn latency_total_includes_requests_still_in_flight() {
         let (mut meter, at) = (Meter::default(), |us: u64| Instant::from_nanos(us * 1000));
         meter.begin(at(100), 512);
         meter.begin(at(110), 4096);

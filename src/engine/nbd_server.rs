@@ -574,7 +574,7 @@ mod tests {
     use crate::io::ring::Operation;
 
     #[test]
-    fn where_descriptors_are_scarce_who_opens_nothing_goes_first() {
+    fn negotiating_clients_are_evicted_when_descriptors_are_scarce() {
         let (mut server, now) =
             (NbdServer::new(&[], &[], NbdLimits::DEFAULT, None, BufferPool::new()).unwrap(), clock::now());
         let mut ring = Ring::new(64).unwrap();

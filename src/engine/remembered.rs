@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_found_again_for_that_disk_only() {
+    fn recorded_sizes_are_read_back_only_for_the_same_disk() {
         let folder = tempfile::tempdir().unwrap();
         let file = file(folder.path(), 7);
         assert_eq!(file.file_name().and_then(|name| name.to_str()), Some("drbd-minor-7.lkbd"));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_tool_has_written_is_understood_and_nonsense_says_nothing() {
+    fn drbdmeta_format_is_parsed_and_invalid_text_is_ignored() {
         let disk = Path::new("/dev/sdb");
         assert_eq!(parse("4096\t/dev/sdb\nuuid:\t00FF\n", disk), Some(RememberedSizes::only(4096)));
         for text in ["", "4096", "x\t/dev/sdb\n", "4096 /dev/sdb\n"] {

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_later_hears_of_who_comes_first_however_far() {
+    fn blocking_propagates_along_the_resync_after_chain() {
         let order = ResyncOrder::default();
         let [first, second, third] = [post(), post(), post()];
         order.enter("first", &[volume(0, 10, None)], &first);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn another_configuration_counts_at_once_and_a_circle_ends() {
+    fn new_settings_apply_immediately_and_a_cycle_terminates() {
         let order = ResyncOrder::default();
         let [first, second] = [post(), post()];
         order.enter("first", &[volume(0, 10, named("second", 0))], &first);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_room_for_the_message_finds_it_on_the_board() {
+    fn state_is_updated_even_if_the_mailbox_is_full() {
         let order = ResyncOrder::default();
         let [first, second] = [post(), post()];
         order.enter("first", &[volume(0, 10, None)], &first);

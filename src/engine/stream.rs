@@ -331,7 +331,7 @@ mod tests {
     use crate::io::unix;
 
     #[test]
-    fn only_a_short_send_soon_after_another_that_nobody_waits_for_is_quiet() {
+    fn send_is_quiet_only_if_short_unawaited_and_soon_after_another() {
         let (near, _far) = unix::pair().unwrap();
         let mut stream = Stream::new(near.into(), Inbox::new(&BufferPool::new(), Framing::Opaque));
         let (mut ring, mut now) = (Ring::new(8).unwrap(), Instant::default());

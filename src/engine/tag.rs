@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_come_back_as_they_went() {
+    fn tags_round_trip_through_encoding() {
         for number in [0, 1, (1 << NUMBER_BITS) - 1] {
             let tags = [
                 Tag::Disk(number),

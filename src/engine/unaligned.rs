@@ -236,7 +236,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_byte_has_what_one_of_its_writers_gave_it_and_is_read_so(
+        fn concurrent_unaligned_writes_lose_no_bytes_and_read_back(
             writes in prop::collection::vec((spans(), 0..4_u8), 1..6),
             read in spans(),
             picks in prop::collection::vec(0..60_usize, 1..20),

@@ -36,7 +36,7 @@ fn case(own: [u64; 4], peer: [u64; 4], strategy: Strategy, rule: Rule) -> Verdic
 }
 
 #[test]
-fn fresh_disks_take_everything_from_used_ones() {
+fn fresh_disk_gets_a_full_resync_from_a_used_one() {
     case([4, 0, 0, 0], [4, 0, 0, 0], Strategy::NoSync, Rule::JustCreatedBoth);
     case([5, 0, 0, 0], [4, 0, 0, 0], Strategy::NoSync, Rule::JustCreatedBoth);
     case([4, 0, 0, 0], [A, 4, 0, 0], Strategy::TargetFull, Rule::JustCreatedSelf);
@@ -46,7 +46,7 @@ fn fresh_disks_take_everything_from_used_ones() {
 }
 
 #[test]
-fn a_lost_end_of_a_resync_is_made_up_for() {
+fn missed_resync_end_is_repaired() {
     let verdict = case([A, B, C, 0], [A, 0, B, C], Strategy::SourceBitmap, Rule::SourceMissedFinish);
     assert_eq!(verdict.repair, Some(Repair::OwnFinish));
     let verdict = case([A, 0, B, C], [A, B, C, 0], Strategy::TargetBitmap, Rule::PeerMissedFinish);
@@ -56,7 +56,7 @@ fn a_lost_end_of_a_resync_is_made_up_for() {
 }
 
 #[test]
-fn equal_generations_need_no_resync_unless_somebody_crashed() {
+fn equal_generations_need_no_resync_unless_a_primary_crashed() {
     let equal = tuple([A, 0, C, D]);
     let crashed = Tuple { crashed_primary: true, ..tuple([A | 1, 0, C, D]) };
     let with_primary = Context { role: Role::Primary, ..CONTEXT };
@@ -76,7 +76,7 @@ fn equal_generations_need_no_resync_unless_somebody_crashed() {
 }
 
 #[test]
-fn the_side_that_went_on_is_source() {
+fn node_with_the_newer_generation_is_source() {
     // The source continued alone without knowing that we had finished, so its bitmap id is still the resync's.
     case([B, 0, D, C], [A, D, B, C], Strategy::TargetBitmap, Rule::PeerWentOn);
     case([A, D, B, C], [B, 0, D, C], Strategy::SourceBitmap, Rule::SelfWentOn);
@@ -87,7 +87,7 @@ fn the_side_that_went_on_is_source() {
 }
 
 #[test]
-fn a_target_that_was_done_is_known_by_its_resync_when_the_history_has_lost_it() {
+fn finished_target_missing_from_the_history_is_recognized_by_resync_uuid() {
     case([B, 0, D, C], [A, D, E, F], Strategy::TargetBitmap, Rule::PeerWentOn);
     case([A, D + OFFSET, D, E], [B, 0, D, C], Strategy::SourceBitmap, Rule::SelfWentOn);
     // Not if the target has also changed data.
@@ -102,7 +102,7 @@ fn a_target_that_was_done_is_known_by_its_resync_when_the_history_has_lost_it() 
 }
 
 #[test]
-fn a_source_that_went_on_is_known_by_its_resync_when_its_history_was_torn_off() {
+fn newer_source_with_torn_history_is_recognized_by_resync_uuid() {
     let resync = rotation::orphan_sync_id(GenerationId(B)).0;
     let mut source = GenerationSet::default();
     source.bitmap[0] = GenerationId(resync);
@@ -115,7 +115,7 @@ fn a_source_that_went_on_is_known_by_its_resync_when_its_history_was_torn_off() 
 }
 
 #[test]
-fn a_lost_start_of_a_resync_is_taken_back() {
+fn missed_resync_start_is_undone() {
     let verdict = case([B, 0, C, 0], [A, B + OFFSET, B, D], Strategy::TargetBitmap, Rule::PeerStartedSync);
     assert_eq!(verdict.repair, Some(Repair::PeerStart(GenerationId(B))));
     let verdict = case([A, B + OFFSET, B, D], [B, 0, C, 0], Strategy::SourceBitmap, Rule::SelfStartedSync);
@@ -137,7 +137,7 @@ fn a_lost_start_of_a_resync_is_taken_back() {
 }
 
 #[test]
-fn both_went_on_is_a_split_brain() {
+fn changes_on_both_nodes_are_a_split_brain() {
     case([A, C | 1, 0, 0], [B, C, 0, 0], Strategy::SplitBrainRecoverable, Rule::BitmapBoth);
     case([A, C, D, E], [B, F, E, 0], Strategy::SplitBrain, Rule::HistoryBoth);
     case([A, C, D, 0], [B, F, E, 0], Strategy::SplitBrain, Rule::HistoryBoth);
@@ -149,7 +149,7 @@ fn both_went_on_is_a_split_brain() {
 }
 
 #[test]
-fn a_split_brain_stays_one_when_the_start_of_its_solution_is_lost() {
+fn split_brain_persists_when_the_resolving_resync_start_is_lost() {
     case([A, B, 0, 0], [C, B + OFFSET, E, F], Strategy::SplitBrainRecoverable, Rule::PeerStartedSolving);
     let (split, solving) = ([A, B, 0, 0], [C, B + OFFSET, B, D]);
     let verdict = case(split, solving, Strategy::SplitBrainRecoverable, Rule::PeerStartedSolving);
@@ -159,12 +159,12 @@ fn a_split_brain_stays_one_when_the_start_of_its_solution_is_lost() {
 }
 
 #[test]
-fn a_split_brain_stays_one_however_often_its_solution_is_begun() {
+fn split_brain_persists_after_repeated_resolution_attempts() {
     case([A, B, D, E], [C, D + 3 * OFFSET, D + 2 * OFFSET, D + OFFSET], Strategy::SplitBrain, Rule::AncestorBoth);
 }
 
 #[test]
-fn metadata_in_a_circle_is_a_split_brain_and_not_two_targets() {
+fn cyclic_ancestry_is_a_split_brain() {
     case([A, B, 0, 0], [B, A, 0, 0], Strategy::SplitBrain, Rule::Contradiction);
     case([A, 0, B, 0], [B, A, 0, 0], Strategy::SplitBrain, Rule::Contradiction);
 }
@@ -220,7 +220,7 @@ fn mirrored(repair: Repair) -> Repair {
 }
 
 #[test]
-fn a_repair_makes_our_copy_of_the_peer_what_the_peer_makes_of_itself() {
+fn repair_gives_the_same_tuple_on_both_nodes() {
     for (ids, own_repair, peer_repair) in [
         ([A, B, C, D], Repair::OwnFinish, Repair::PeerFinish),
         ([A, B + OFFSET, B, D], Repair::OwnStart(GenerationId(B)), Repair::PeerStart(GenerationId(B))),

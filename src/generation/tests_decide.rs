@@ -60,7 +60,7 @@ fn an_inconsistent_disk_becomes_target_whatever_the_identifiers_say() {
 }
 
 #[test]
-fn two_inconsistent_disks_do_not_feed_each_other() {
+fn resync_between_two_inconsistent_disks_is_refused() {
     let decision = decided(newer(), (BAD, BAD), older(), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::SourceInconsistent));
     let decision = decided(older(), (BAD, BAD), newer(), CONTEXT, Policies::default());
@@ -80,7 +80,7 @@ fn a_primary_with_usable_data_does_not_become_target() {
 }
 
 #[test]
-fn the_operators_word_solves_a_split_brain() {
+fn discard_my_data_on_one_node_resolves_a_split_brain() {
     let (own, peer) = split();
     let decision = decided(own, (GOOD, GOOD), peer, CONTEXT, Policies::default());
     assert_eq!((decision.outcome, decision.split_brain), (Outcome::Refuse(RefuseReason::SplitBrain), true));

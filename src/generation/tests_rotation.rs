@@ -116,7 +116,7 @@ fn undoing_a_start_gives_back_the_set_of_before() {
 }
 
 #[test]
-fn a_target_that_hears_of_no_start_is_recognised_however_often_that_happens() {
+fn target_is_recognized_after_repeatedly_missed_resync_starts() {
     for (mut source, target) in pairs() {
         source.lose_peer(0x2000);
         start_resync(&mut source, &mut target.clone());
@@ -166,7 +166,7 @@ fn a_fresh_node_takes_over_everything() {
 }
 
 #[test]
-fn two_sides_that_went_on_are_told_apart() {
+fn split_brain_bitmap_uuids_show_which_node_was_primary_first() {
     for (mut first, mut second) in pairs() {
         become_primary(&mut first.set);
         first.lose_peer(0x2000);
@@ -199,7 +199,7 @@ fn skipping_the_initial_sync_leaves_equal_sets() {
 }
 
 #[test]
-fn a_second_generation_keeps_what_the_bits_count_from() {
+fn second_new_generation_keeps_the_bitmap_uuid() {
     for (mut first, second) in pairs() {
         first.lose_peer(0x2000);
         first.lose_peer(0x3000);
@@ -264,7 +264,7 @@ fn no_random_value_makes_a_reserved_id() {
 }
 
 #[test]
-fn a_resync_may_have_ended_though_the_history_is_of_a_write_that_was_torn() {
+fn resync_start_is_detected_when_a_torn_write_updated_only_the_history() {
     let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
     let mut begun = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
     new_current(&mut begun, 1, 0x2000, true, rules);
@@ -279,7 +279,7 @@ fn a_resync_may_have_ended_though_the_history_is_of_a_write_that_was_torn() {
 }
 
 #[test]
-fn a_second_try_between_equals_may_have_ended_though_its_history_was_torn_off() {
+fn retried_resync_start_is_detected_when_a_torn_write_lost_the_history() {
     let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
     let equal = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
     let mut begun = equal.clone();

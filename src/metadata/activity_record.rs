@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_the_bytes_the_tool_reads() {
+    fn record_encoding_matches_drbdmeta() {
         let first = record(0, &[(0, 3), (1, 5)], &[]).encode();
         assert_eq!(first[..16], [0x69, 0xCB, 0x65, 0xA2, 0, 0, 0, 0, 0x81, 0x5F, 0x53, 0x52, 0, 0, 0, 2]);
         let third = record(2, &[(2, 15)], &[7, 5]).encode();
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_older_than_84_is_told_by_what_is_missing() {
+    fn pre_84_log_is_detected_by_missing_record_magic() {
         let (new, old) = (initialised_block(), [0; METADATA_BLOCK_BYTES]);
         let looks =
             |format, unclean, first, second| looks_older_than_84(format, unclean, Striping::default(), [first, second]);

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_v08_disk_with_the_detached_magic_hides_a_lost_log_from_the_tool_only() {
+    fn lost_v08_log_counts_as_pre_84_only_with_the_clean_magic() {
         let mut detached = disk(Format::V08, 1, DeviceFlags::PRIMARY_IND);
         let verdict = detached.apply(&[GARBAGE; 8], Unusable::Refuse).map(|applied| applied.verdict);
         assert_eq!(verdict, Ok(Verdict::OlderThan84));

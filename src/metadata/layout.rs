@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn internal_places_are_those_of_the_tool() {
+    fn internal_layout_matches_drbdmeta() {
         let cases = [
             (64 << 20, 1, 67104768, 67072000, 67067904, 80, 130992),
             ((64 << 20) + 1536, 1, 67104768, 67072000, 67067904, 80, 130992),
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_layout_parameters_are_refused() {
         let compute = |format, bytes, peers, stripes, stripe_blocks| {
             Layout::compute(format, Placement::Internal, bytes, peers, Striping { stripes, stripe_blocks })
         };
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn places_and_formats_have_the_names_of_the_tool() {
+    fn placement_and_format_names_match_drbdmeta() {
         for name in ["internal", "flex-external", "0", "255"] {
             assert_eq!(name.parse::<Placement>().map(|placement| placement.to_string()).as_deref(), Ok(name));
         }

@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_tool_or_the_kernel_refuses_is_refused_by_name() {
+    fn invalid_superblock_fields_are_refused_by_name() {
         assert_eq!(refusal(|it| it.al_offset_sectors = -72), "v09 al_offset: expected -64, found -72");
         assert_eq!(refusal(|it| it.bm_offset_sectors = -72), "v09 bm_offset: expected -80, found -72");
         assert_eq!(refusal(|it| it.md_size_sectors = 80), "v09 md_size_sect: expected 88, found 80");
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_flags_have_one_door() {
+    fn peer_flag_accessors_work_for_both_formats() {
         for format in [Format::V08, Format::V09] {
             let mut superblock = fresh(format, 1);
             for flag in [PeerFlags::CONNECTED, PeerFlags::OUTDATED, PeerFlags::FULL_SYNC] {

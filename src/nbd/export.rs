@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_follow_from_the_facts() {
+    fn transmission_flags_reflect_the_export_properties() {
         let plain = Export {
             name: String::new(),
             description: String::new(),

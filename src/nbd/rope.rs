@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skip_says_how_far_it_came() {
+    fn skip_returns_the_number_of_bytes_dropped() {
         let mut rope = rope(&["ab", "cd"]);
         assert_eq!((rope.skip(3), rope.skip(u64::MAX), rope.len()), (3, 1, 0));
     }

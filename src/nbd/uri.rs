@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_says_what_it_was_made_of() {
+    fn percent_encoding_round_trips_and_rejects_bad_escapes() {
         for (text, part) in [
             ("data/1", "data/1"),
             ("/run/shimai/data.nbd", "/run/shimai/data.nbd"),

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn one_chunk_may_be_asked_for_when_replies_are_structured() {
+    fn df_flag_is_valid_only_on_reads_with_structured_replies() {
         assert_eq!(judge(&disk(), true, 0, 4, 0, 512), None);
         assert_eq!(judge(&disk(), true, 1, 4, 0, 512), Some(NbdErrno::EINVAL), "only of reads");
     }

@@ -378,7 +378,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_comes_back_whole_or_not_at_all() {
+    fn checkpoints_round_trip_and_damaged_data_is_rejected() {
         let mut changes = Changes::new(1 << 40);
         [0..1, 5 << 30..7 << 30].into_iter().for_each(|bytes| changes.mark(bytes));
         let whole = BTreeMap::from([(CheckpointId(1), changes), (CheckpointId(2), Changes::new(512))]);

@@ -434,7 +434,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_go_round() {
+    fn sequence_number_comparison_handles_wraparound() {
         assert!(is_after(1, 0) && !is_after(0, 0) && !is_after(0, 1));
         assert!(is_after(3, u32::MAX - 3) && !is_after(u32::MAX - 3, 3));
     }

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_write_does_not_wait_for_a_block_we_asked_for() {
+    fn peer_write_does_not_wait_for_a_pending_resync_request() {
         let mut set = Conflicts::new();
         let _ = set.hold(range(0, 8), Kind::ResyncPending, 1);
         assert!(set.hold(range(0, 8), Kind::PeerWrite, 2).1);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_for_an_answer_waits_until_it_is_written() {
+    fn local_write_behind_a_resync_request_waits_for_the_resync_write() {
         let mut set = Conflicts::new();
         let (asked, _) = set.hold(range(0, 8), Kind::ResyncPending, 1);
         let (peer, _) = set.hold(range(0, 8), Kind::PeerWrite, 2);
@@ -281,7 +281,7 @@ mod tests {
     /// The deadlock possible in a dual-Primary resync: the resync data waits for a peer write, which waits for a local
     /// write, which waits for the resync data.
     #[test]
-    fn a_local_write_that_waits_lets_the_peers_pass() {
+    fn deferred_local_writes_let_a_peer_write_pass() {
         let mut set = Conflicts::new();
         let (asked, _) = set.hold(range(0, 8), Kind::ResyncPending, 1);
         let (first, _) = set.hold(range(0, 8), Kind::LocalWrite, 2);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_the_peer_waits_for_its_writes_alone() {
+    fn peer_read_waits_for_peer_writes_but_not_local_writes() {
         let mut set = Conflicts::new();
         let _ = set.hold(range(0, 8), Kind::LocalWrite, 1);
         assert!(set.hold(range(0, 8), Kind::PeerRead, 2).1);

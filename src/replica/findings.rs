@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_are_one_run_in_whatever_order_they_come() {
+    fn adjacent_differing_blocks_form_one_run_in_any_order() {
         for order in [[0, 1, 2, 3, 4, 5, 6], [6, 5, 4, 3, 2, 1, 0], [3, 0, 6, 2, 5, 1, 4]] {
             let mut findings = Findings::new(100);
             let differs = |block| matches!(block, 1 | 2 | 3 | 6);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_goes_on_behind_the_last_that_has_none_unjudged_before_it() {
+    fn interrupted_verify_resumes_at_the_first_uncompared_block() {
         let mut findings = Findings::new(0);
         for (block, differs) in [(0, true), (1, true), (3, true), (3, false), (0, false), (5, true)] {
             assert_eq!(findings.note(block, differs), []);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_nobody_judges_does_not_make_memory_grow() {
+    fn missing_block_result_does_not_grow_memory_without_bound() {
         let mut findings = Findings::new(0);
         for block in 1..AHEAD_MAX + 10 {
             findings.note(block, false);

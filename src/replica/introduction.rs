@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_is_judged_by_its_epoch() {
+    fn grant_holder_is_accepted_or_refused_by_its_epoch() {
         check(&introduction("a", Some(7), 7), Verdict::Accept);
         check(&introduction("a", None, 3), Verdict::Accept);
         check(&introduction("a", Some(6), 6), Verdict::Refuse(Objection::Epoch { epoch: 6, floor: 7 }));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_old_starts_and_old_charters_are_refused() {
+    fn wrong_name_old_incarnation_or_other_voter_set_is_refused() {
         let stranger = |expected: &str, found: &str| {
             Verdict::Refuse(Objection::Stranger { expected: expected.into(), found: found.into() })
         };
@@ -329,14 +329,14 @@ mod tests {
     }
 
     #[test]
-    fn long_names_are_known_by_what_the_wire_carries() {
+    fn names_match_after_wire_truncation_and_replacement() {
         let long = "x".repeat(70);
         assert!(is_name(&long[..63], &long) && is_name("d?ta", "däta".replace('ä', "~").as_str()));
         assert!(!is_name("dat", "data") && !is_name("data", "dat") && !is_name("dato", "data"));
     }
 
     #[test]
-    fn who_says_nothing_is_refused() {
+    fn peer_without_a_cluster_handshake_is_refused() {
         assert_eq!(judge(&expectation(), None), Verdict::Refuse(Objection::Silent));
     }
 }

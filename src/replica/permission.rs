@@ -111,7 +111,7 @@ mod tests {
     const LATE: Instant = Instant::from_nanos(10);
 
     #[test]
-    fn without_a_manager_only_fencing_shuts_the_door() {
+    fn unmanaged_reply_gate_closes_only_for_fencing() {
         let mut door = Door::new(false);
         assert!(door.is_open(LATE) && !door.is_lapsed(LATE));
         door.freeze(true);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn under_a_manager_the_door_is_open_as_long_as_the_lease_lasts() {
+    fn managed_reply_gate_is_open_only_during_the_lease() {
         let mut door = Door::new(true);
         assert!(!door.is_open(EARLY));
         door.grant(Some(Grant { tenure: 1, lease_end: LATE, counts_own: true, counted_peers: 1 }));

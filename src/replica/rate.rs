@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn other_settings_count_from_the_next_tick_and_what_is_on_its_way_is_not_forgotten() {
+    fn new_settings_apply_next_tick_and_keep_the_in_flight_count() {
         let mut controller = Controller::new(ResyncSettings::DEFAULT);
         controller.budget_sectors();
         controller.requested(500);

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_back_is_not_counted() {
+    fn withdrawn_write_is_not_counted_in_its_epoch() {
         let mut epochs = ReceiveEpochs::new();
         let mut steps = Vec::new();
         let (first, _) = epochs.add(10);

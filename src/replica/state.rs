@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn losing_the_link_forgets_what_cannot_be_known() {
+    fn lost_link_makes_peer_state_unknown_unless_inconsistent() {
         let new = View { conn: ConnectionState::NetworkFailure, ..connected() };
         let new = transition(connected(), new, RULES, Origin::Fact).unwrap();
         assert_eq!((new.peer, new.pdsk), (Role::Unknown, DiskState::Unknown));
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_disk_does_not_become_current_by_meeting_a_node_without_one() {
+    fn outdated_disk_stays_outdated_beside_a_diskless_peer() {
         let alone = View { conn: ConnectionState::WfReportParams, disk: DiskState::Outdated, ..connected() };
         let met = View { conn: ConnectionState::Connected, pdsk: DiskState::Diskless, ..alone };
         assert_eq!(wish(alone, met).map(|view| view.disk), Ok(DiskState::Outdated));
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verify_is_one_of_two_current_disks_and_of_nothing_else() {
+    fn verify_requires_connected_state_and_two_uptodate_disks() {
         use ConnectionState::{Connected, SyncSource, VerifyS, VerifyT, WfConnection};
         let old = connected();
         let verifying = View { conn: VerifyS, ..old };
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_flag_pauses_and_lets_go() {
+    fn pause_flag_pauses_and_resumes_a_resync() {
         let source = View { conn: ConnectionState::SyncSource, pdsk: DiskState::Inconsistent, ..connected() };
         let paused = transition(source, View { user_isp: true, ..source }, RULES, Origin::Fact).unwrap();
         assert_eq!(paused.conn, ConnectionState::PausedSyncS);

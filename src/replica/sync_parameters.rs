@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_version_can_tell_takes_the_place_of_ours() {
+    fn peer_parameters_override_local_ones_by_protocol_version() {
         let whole = ResyncSettings {
             rate_kib: 5000,
             plan_ahead: 0,
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_out_of_range_counts_as_the_nearest_in_it() {
+    fn out_of_range_peer_parameters_are_clamped() {
         let most = u32::MAX;
         let wild = SyncParam {
             resync_rate: 0,

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_is_not_waited_for() {
+    fn withdrawn_write_needs_no_confirmation() {
         let mut log = TransferLog::default();
         let first = log.add(1, NOW);
         let barrier = log.close().unwrap();

@@ -641,12 +641,12 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_pair_needs_no_words() {
+    fn healthy_pair_has_no_explanations() {
         assert_eq!(explain(&status(&[])), []);
     }
 
     #[test]
-    fn every_way_to_be_alone_has_its_own_way_out() {
+    fn each_disconnect_reason_suggests_its_own_command() {
         let alone = |reason: &str, command: &str| {
             let changes = [(LINK, json!("StandAlone")), (REASON, json!(reason)), (PEER_ROLE, json!("Unknown"))];
             case(&changes, reason, Some(command));
@@ -670,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn every_disk_state_but_the_best_is_explained() {
+    fn every_disk_state_except_uptodate_is_explained() {
         case(&[(DISK, json!("Diskless"))], "has no disk here", Some("attach data/0"));
         case(&[(DISK, json!("Failed"))], "failed", Some("detach data/0 --force"));
         case(&[(DISK, json!("Outdated")), (LINK, json!("StandAlone"))], "older", Some("connect data"));
@@ -688,7 +688,7 @@ mod tests {
     const PEER_VOLUMES: &str = "/peers/0/volumes";
 
     #[test]
-    fn a_peer_that_is_looked_for_already_is_brought_up_there() {
+    fn connecting_node_suggests_up_on_the_peer() {
         let lone = [(LINK, json!("WFConnection")), (PEER_DISK, json!("DUnknown")), (PEER_ROLE, json!("Unknown"))];
         let with = |more: &[(&'static str, Value)]| [&lone[..], more].concat();
         let there = Some("up data    (on bravo");
@@ -700,7 +700,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_only_a_detached_disk_has_is_fetched_from_there() {
+    fn data_only_on_a_detached_peer_disk_suggests_attach_there() {
         let gone = (PEER_DISK, json!("Diskless"));
         let there = Some("attach data/0    (on bravo");
         case(&[(DISK, json!("Outdated")), gone.clone()], "older", there);
@@ -711,7 +711,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_for_a_disk_that_is_gone_are_not_taken_for_those_of_a_verify() {
+    fn bits_for_a_missing_disk_are_not_attributed_to_a_verify() {
         let marked = ("/peers/0/volumes/0/out_of_sync_kib", json!(8));
         case(std::slice::from_ref(&marked), "marked as different", Some("differences data"));
         let idle = (ROLE, json!("Secondary"));
@@ -725,14 +725,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_disk_tells_how_it_was_lost() {
+    fn diskless_explanation_includes_the_detach_reason() {
         let lost = [(DISK, json!("Diskless")), (VOLUME_REASON, json!("write: No space left on device"))];
         case(&lost, "no disk here: write: No space left on device", Some("attach data/0"));
         case(&lost[..1], "not attached since the resource came up", Some("attach data/0"));
     }
 
     #[test]
-    fn a_refusal_that_repeats_at_each_try_is_explained_while_it_is_tried() {
+    fn repeating_handshake_failure_is_explained_while_reconnecting() {
         let reason = (REASON, json!("expected AuthResponse payload of wrong size: is cram-hmac-alg the same?"));
         case(&[(LINK, json!("WFConnection")), reason.clone()], "cram-hmac-alg", Some("adjust data"));
         case(
@@ -762,7 +762,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resync_tells_whether_it_runs_and_who_holds_it() {
+    fn resync_explanation_shows_progress_or_the_cause_of_the_pause() {
         let target = [(DISK, json!("Inconsistent")), (REPLICATION, json!("SyncTarget"))];
         case(&target, "resynchronised from bravo", Some("wait-sync data/0"));
         let held = |who: &str| [(REPLICATION, json!("PausedSyncT")), (HELD, json!({ who: true }))];
@@ -771,7 +771,7 @@ mod tests {
     }
 
     #[test]
-    fn held_requests_name_who_holds_them() {
+    fn suspended_io_explanation_names_the_cause() {
         case(&[("/suspended", json!({"user": true}))], "an operator suspended it", Some("resume-io data"));
         case(&[("/suspended", json!({"fencing": true}))], "whether bravo is in use", Some("up data"));
         let lost = [("/suspended", json!({"no_data": true})), (DISK, json!("Diskless"))];

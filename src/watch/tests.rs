@@ -23,7 +23,7 @@ fn secondary(state: ConnectionState, disk: DiskState, out_of_sync_kib: u64) -> R
 }
 
 #[test]
-fn each_state_has_its_answers() {
+fn each_node_state_passes_the_expected_checks() {
     let well = || report(|_| ());
     let volume = VolumeLine { dependents: vec!["web".into()], ..VolumeLine::default() };
     let member = |has_quorum, services| Report {
@@ -65,7 +65,7 @@ fn each_state_has_its_answers() {
 }
 
 #[test]
-fn a_replica_may_lack_only_what_is_known_and_allowed() {
+fn replica_check_passes_only_with_a_known_lag_within_the_limit() {
     use {ConnectionState as C, DiskState as D};
     for (state, disk, kib, lag, holds) in [
         (C::SyncTarget, D::Inconsistent, 1024, "1MB", true),
@@ -87,7 +87,7 @@ fn a_name_cannot_forge_a_metric() {
 }
 
 #[test]
-fn pages_and_rules_name_the_metrics_and_checks_that_there_are() {
+fn docs_and_alert_rules_match_the_metrics_and_checks() {
     for (name, help) in metrics::FAMILIES {
         assert!(include_str!("../../docs/guide/monitoring.md").contains(&format!("| `{name}` | {help} |")), "{name}");
     }
@@ -106,7 +106,7 @@ fn pages_and_rules_name_the_metrics_and_checks_that_there_are() {
 }
 
 #[test]
-fn a_screen_has_rates_from_its_second_look_on() {
+fn screen_shows_rates_from_the_second_report_on() {
     let mut screen = screen::Screen::default();
     assert!(!screen.draw(&report(|_| ())).concat().contains("writes"));
     let later = report(|it| {

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_of_every_level_survive() {
+    fn shortest_and_longest_run_of_every_level_round_trip() {
         for level in &LEVELS {
             for run in [level.first, level.last()] {
                 let mut writer = BitWriter::new(100);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_code_is_refused() {
+    fn invalid_rle_payloads_are_refused() {
         assert_eq!(decoded(&[], 0, 100).1, Err(RleError::Empty));
         assert_eq!(decoded(&[0x03, 0], 0, 100).1, Err(RleError::UnknownCode(3)));
         assert_eq!(decoded(&[0x02, 0xff], 0, 100).1, Err(RleError::Truncated { left: 8 }));

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_another_number_are_refused() {
+    fn plain_packet_of_the_wrong_size_is_refused() {
         let mut receiver = BitmapReceiver::new(1000, 101);
         let mut bitmap = Bitmap(vec![false; 1000]);
         let error = receiver.receive(&Packet::Bitmap(Bytes::from_static(&[0; 8])), &mut bitmap).unwrap_err();

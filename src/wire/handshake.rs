@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn words_have_numbers() {
+    fn split_brain_resolution_values_round_trip_through_wire_numbers() {
         for (number, word) in Word::ALL {
             assert_eq!((word.number(), Word::from_number(number)), (number, Some(word)));
         }

@@ -17,7 +17,7 @@ shimai resource create answer sql os_user=postgres query='SELECT 6 * 7' expect=4
 ";
 
 #[test]
-fn nginx_recovers_by_its_own_agent_and_postgresql_is_judged_by_its_answer() {
+fn nginx_is_recovered_and_a_wrong_sql_result_fails_the_check() {
     let site = Site::build(PAGE, "Servers", &["alpha"]);
     let wait = |line: &str, wanted: &str| {
         until(wanted, LONG, || {

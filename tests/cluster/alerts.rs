@@ -55,7 +55,7 @@ fn wait_for(path: &Path, wanted: &[&[&str]]) -> Vec<String> {
 }
 
 #[test]
-fn a_fail_over_is_told_to_programs_and_to_people() {
+fn failover_calls_alert_agents_and_appears_in_the_timeline() {
     let mut lab = Lab::new();
     let diary = lab.scratch().join("diary");
     create(&lab, "alert_file.sh.sample", &["debug_exec_order=false"], &diary.display().to_string());
@@ -111,7 +111,7 @@ impl Drop for TrapDaemon {
 }
 
 #[test]
-fn a_fail_over_is_told_to_an_snmp_manager() {
+fn failover_sends_snmp_traps() {
     let mut lab = Lab::new();
     let (folder, log) = (lab.scratch().join("snmp"), lab.scratch().join("traps"));
     fs::create_dir(&folder).unwrap();

@@ -4,7 +4,7 @@ use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
 
 #[test]
-fn of_two_members_the_one_that_is_left_goes_on_when_a_person_says_so() {
+fn survivor_of_two_takes_over_only_after_fence_ack() {
     let mut lab = Lab::apart().begun_as_two(&[]);
     assert!(lab.nodes[1].ok(&["status"]).contains("WARNING: the cluster has only two votes"));
     let alive = lab.nodes[1].shimai(&["stonith", "confirm", "alpha"]);

@@ -28,7 +28,7 @@ fn the_other_node_is_promoted_when_the_primarys_node_is_lost() {
 }
 
 #[test]
-fn a_daemon_that_ends_in_order_hands_over_first() {
+fn graceful_shutdown_hands_the_volume_over_first() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(6), lab.witnesses());
     for side in 0..2 {
@@ -41,7 +41,7 @@ fn a_daemon_that_ends_in_order_hands_over_first() {
 }
 
 #[test]
-fn a_disk_that_was_given_back_counts_again_when_it_has_everything() {
+fn reattached_disk_rejoins_the_in_sync_set_after_resync() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(7), lab.witnesses());
     lab.nodes[1].ok(&["detach", "data"]);
@@ -52,7 +52,7 @@ fn a_disk_that_was_given_back_counts_again_when_it_has_everything() {
 }
 
 #[test]
-fn a_dead_secondary_does_not_stop_anybody() {
+fn primary_keeps_serving_when_the_secondary_is_killed() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(3), lab.witnesses());
     lab.kill(1);
@@ -62,7 +62,7 @@ fn a_dead_secondary_does_not_stop_anybody() {
 }
 
 #[test]
-fn a_daemon_that_is_killed_and_back_at_once_lets_somebody_serve() {
+fn volume_is_served_after_the_primary_is_killed_and_restarted_at_once() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(4), lab.witnesses());
     for _ in 0..2 {
@@ -101,7 +101,7 @@ fn the_last_copy_is_served_again_when_its_disk_is_back() {
 
 /// A disk stores only three generations, and the cluster log must name one of them.
 #[test]
-fn a_copy_is_promoted_however_many_generations_its_source_has_begun_by_itself() {
+fn copy_is_promotable_after_its_source_started_many_generations() {
     let mut lab = Lab::new();
     lab.kill(1);
     lab.wait_to_read(0, "status", "up to date on [ alpha ]");

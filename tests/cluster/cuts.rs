@@ -16,7 +16,7 @@ fn assert_silent(witnesses: &Witnesses, node: usize, cut: Instant) {
 }
 
 #[test]
-fn only_replication_is_lost_and_the_primary_goes_on_alone() {
+fn primary_continues_alone_when_only_replication_is_cut() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(20), lab.witnesses());
     lab.network.lose_replication();
@@ -26,7 +26,7 @@ fn only_replication_is_lost_and_the_primary_goes_on_alone() {
 }
 
 #[test]
-fn a_primary_that_is_cut_off_from_everybody_is_followed() {
+fn isolated_primary_fails_over() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(21), lab.witnesses());
     lab.network.unplug(0);
@@ -43,7 +43,7 @@ fn a_primary_that_is_cut_off_from_everybody_is_followed() {
 }
 
 #[test]
-fn a_secondary_that_is_cut_off_from_everybody_is_not_missed() {
+fn isolated_secondary_does_not_stop_the_primary() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(22), lab.witnesses());
     lab.network.unplug(1);
@@ -53,7 +53,7 @@ fn a_secondary_that_is_cut_off_from_everybody_is_not_missed() {
 }
 
 #[test]
-fn an_arbiter_that_is_lost_is_not_missed() {
+fn lost_arbiter_does_not_stop_the_primary() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(23), lab.witnesses());
     lab.kill(ARBITER);
@@ -81,7 +81,7 @@ fn a_primary_without_arbiter_and_secondary_stops_until_one_is_back() {
 }
 
 #[test]
-fn a_primary_that_hears_nobody_is_followed() {
+fn primary_that_cannot_receive_fails_over() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(25), lab.witnesses());
     lab.network.lose(1, 0);
@@ -93,7 +93,7 @@ fn a_primary_that_hears_nobody_is_followed() {
 }
 
 #[test]
-fn a_primary_that_nobody_hears_is_followed() {
+fn primary_that_cannot_send_fails_over() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(26), lab.witnesses());
     lab.network.lose(0, 1);
@@ -105,7 +105,7 @@ fn a_primary_that_nobody_hears_is_followed() {
 }
 
 #[test]
-fn nodes_that_do_not_hear_each_other_keep_one_of_them_serving() {
+fn one_way_loss_between_nodes_leaves_one_serving() {
     for (from, to) in [(0, 1), (1, 0)] {
         let lab = Lab::new();
         let (writer, witnesses) = (lab.writer(27), lab.witnesses());

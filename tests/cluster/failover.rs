@@ -90,7 +90,7 @@ fn pacemakers(token: u32, runs: usize) -> Vec<Duration> {
 }
 
 #[test]
-fn a_lost_node_is_followed() {
+fn failover_time_is_measured_under_shimai_and_pacemaker() {
     let runs = std::env::var("SHIMAI_FAILOVER_RUNS").map_or(1, |text| text.parse().expect("a number of runs"));
     let contestants: [(&str, Race); 4] = [
         ("shimai", |runs| ours(Lab::new(), runs)),

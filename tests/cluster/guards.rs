@@ -71,7 +71,7 @@ fn starves(lab: &mut Lab, dog: &mut Dog, diary: &Diary) {
 }
 
 #[test]
-fn a_node_on_which_a_stop_fails_is_told_to_starve_its_watchdog() {
+fn failed_stop_makes_the_node_stop_feeding_its_watchdog() {
     let (mut lab, mut dogs, diary) = watched();
     diary.jam(0);
     lab.types(1, "node standby alpha");
@@ -90,7 +90,7 @@ fn a_node_that_is_cut_off_feeds_its_watchdog_only_if_nothing_runs_there() {
 }
 
 #[test]
-fn what_ran_on_a_node_that_hangs_starts_elsewhere_after_its_watchdog_has_ended_it() {
+fn services_of_a_hung_node_start_elsewhere_after_its_watchdog_expires() {
     let (mut lab, mut dogs, diary) = watched();
     let (writer, witnesses) = (lab.writer(60), lab.witnesses());
     let begun = Instant::now();
@@ -110,7 +110,7 @@ fn what_ran_on_a_node_that_hangs_starts_elsewhere_after_its_watchdog_has_ended_i
 }
 
 #[test]
-fn a_node_without_a_majority_ends_itself_if_the_policy_says_so() {
+fn node_without_quorum_self_fences_under_the_suicide_policy() {
     let lab = Lab::apart().mortal().begun();
     lab.types(0, "property set stonith-enabled=true no-quorum-policy=suicide");
     lab.network.unplug(0);
@@ -118,7 +118,7 @@ fn a_node_without_a_majority_ends_itself_if_the_policy_says_so() {
 }
 
 #[test]
-fn a_node_ends_when_a_shared_disk_says_so() {
+fn node_self_fences_on_a_poison_pill() {
     let mut lab = Lab::apart().mortal().begun();
     let disk = lab.scratch().join("shared").display().to_string();
     lab.nodes[0].ok(&["stonith", "prepare", &disk, "alpha", "bravo"]);

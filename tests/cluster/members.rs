@@ -11,7 +11,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_store_from_a_backup_is_found_out_and_its_member_begins_anew() {
+fn store_restored_from_backup_is_detected_and_the_member_rejoins() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(100), lab.witnesses());
     // If the backup overwrites the same file, only the other members can detect it. The member detects a replaced file
@@ -44,7 +44,7 @@ impl Drop for Mounted {
 }
 
 #[test]
-fn the_log_is_not_begun_on_a_volume() {
+fn cluster_init_refuses_a_state_directory_on_a_replicated_volume() {
     let mut lab = Lab::apart();
     lab.start(0);
     // Mount as the `mount` agent does: a loop device over a file in the daemon's run directory.
@@ -56,7 +56,7 @@ fn the_log_is_not_begun_on_a_volume() {
 }
 
 #[test]
-fn calendars_that_are_an_hour_off_change_nothing() {
+fn failover_works_with_wall_clocks_an_hour_off() {
     let mut lab = Lab::apart();
     let library = faketime::library();
     for (side, offset) in [(1, "-1h"), (ARBITER, "+1h")] {
@@ -77,7 +77,7 @@ fn calendars_that_are_an_hour_off_change_nothing() {
 
 /// The delays range from before the first packet to after the member gets its vote, two leader checks later.
 #[test]
-fn a_cable_that_breaks_at_any_moment_of_a_join_leaves_a_member_or_nothing() {
+fn join_interrupted_at_any_moment_completes_or_can_be_retried() {
     let mut lab = Lab::apart();
     (0..2).for_each(|side| lab.start(side));
     lab.network.unplug(0);
@@ -102,7 +102,7 @@ fn a_cable_that_breaks_at_any_moment_of_a_join_leaves_a_member_or_nothing() {
 }
 
 #[test]
-fn nobody_is_given_up_while_a_resync_fills_the_link_and_the_processors_are_busy() {
+fn no_node_is_lost_while_resync_saturates_the_link_and_cpus_are_busy() {
     let lab = Lab::new();
     let (writer, witnesses) = (lab.writer(102), lab.witnesses());
     // All traffic shares one queue, which the 32 MiB resync keeps full for several leases.

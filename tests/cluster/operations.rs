@@ -120,7 +120,7 @@ pub(crate) fn install(path: &Path, text: &str) {
 }
 
 #[test]
-fn a_configuration_is_checked_changed_saved_and_had_back() {
+fn configuration_is_validated_changed_saved_and_restored() {
     let shop = Shop::open();
     shop.refuses("resource create other ocf:lab:shoop", "did you mean ocf:lab:shop?");
     shop.refuses("resource update shop sing=1", "no parameter \"sing\"");
@@ -174,7 +174,7 @@ fn a_template_reaches_all_that_use_it(shop: &Shop) {
 }
 
 #[test]
-fn a_service_is_moved_left_alone_and_given_up_as_operators_say() {
+fn service_obeys_relocate_freeze_maintenance_and_migration_threshold() {
     let mut shop = Shop::open();
     shop.types("domain create both ordered nofailback alpha:1 bravo:2");
     shop.types("service update shop domain=both");
@@ -223,7 +223,7 @@ fn a_service_is_moved_left_alone_and_given_up_as_operators_say() {
 
 /// Removing the deleted service's state needs a log entry, which cannot be committed without quorum.
 #[test]
-fn a_node_that_loses_the_majority_while_a_deleted_service_stops_comes_to_rest() {
+fn node_settles_after_losing_quorum_while_a_deleted_service_stops() {
     let mut shop = Shop::open();
     let (agent, gate) = (shop.lab.scratch().join("resource.d/lab/shop"), shop.lab.scratch().join("gate"));
     install(&agent.with_extension("new"), &AGENT.replace("stop) ", "stop) until [ -e gate ]; do sleep 0.1; done; "));

@@ -49,7 +49,7 @@ fn each_of_two_takes_over_when_the_other_is_lost() {
 }
 
 #[test]
-fn a_client_of_the_one_that_is_left_notices_a_pause_and_nothing_else() {
+fn client_session_on_the_survivor_stays_open() {
     let mut lab = pair();
     let (writer, witnesses) = (lab.writer(71), lab.witnesses());
     let sessions = writer.sessions();
@@ -60,7 +60,7 @@ fn a_client_of_the_one_that_is_left_notices_a_pause_and_nothing_else() {
 }
 
 #[test]
-fn of_two_that_do_not_hear_each_other_the_one_that_serves_is_left() {
+fn serving_node_wins_the_fencing_race_of_a_partitioned_pair() {
     let mut lab = pair();
     let (writer, witnesses) = (lab.writer(72), lab.witnesses());
     let sessions = writer.sessions();
@@ -74,7 +74,7 @@ fn of_two_that_do_not_hear_each_other_the_one_that_serves_is_left() {
 }
 
 #[test]
-fn a_pair_whose_switch_is_broken_stands_still_until_a_person_answers_for_it() {
+fn pair_with_a_broken_fence_device_suspends_io_until_confirmation() {
     let mut lab = pair();
     let (writer, witnesses) = (lab.writer(73), lab.witnesses());
     let sessions = writer.sessions();
@@ -100,7 +100,7 @@ fn a_pair_whose_switch_is_broken_stands_still_until_a_person_answers_for_it() {
 }
 
 #[test]
-fn who_ends_in_order_is_neither_missed_nor_shot() {
+fn gracefully_stopped_node_of_a_pair_is_not_fenced() {
     let mut lab = pair();
     let (writer, witnesses) = (lab.writer(74), lab.witnesses());
     for ended in [1, 0] {

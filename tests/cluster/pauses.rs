@@ -4,7 +4,7 @@ use crate::lab::{Lab, PATIENCE};
 use std::time::Instant;
 
 #[test]
-fn a_primary_that_stood_still_answers_nothing_when_it_wakes_and_steps_down() {
+fn primary_frozen_past_its_lease_serves_nothing_and_demotes() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(10), lab.witnesses());
     lab.stand_still(0, true);
@@ -23,7 +23,7 @@ fn a_primary_that_stood_still_answers_nothing_when_it_wakes_and_steps_down() {
 }
 
 #[test]
-fn a_primary_that_stood_still_for_less_than_its_lease_goes_on() {
+fn primary_frozen_for_less_than_its_lease_keeps_serving() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(11), lab.witnesses());
     for _ in 0..5 {

@@ -9,7 +9,7 @@ use std::fs;
 const POLICY: &str = "#!/bin/sh\ncd \"${0%/*}\" && cat >>told && cat answer\n";
 
 #[test]
-fn a_program_says_where_services_go_and_a_bad_answer_changes_nothing() {
+fn policy_exec_places_services_and_invalid_output_is_ignored() {
     let mut shop = Shop::open();
     let folder = shop.lab.scratch().to_owned();
     install(&folder.join("policy"), POLICY);
@@ -78,7 +78,7 @@ esac
 "#;
 
 #[test]
-fn a_node_that_was_put_out_runs_nothing_until_it_has_rebooted_and_let_itself_in() {
+fn fenced_node_runs_nothing_until_rebooted_and_unfenced() {
     let mut lab = Lab::apart().mortal();
     let folder = lab.scratch().to_owned();
     install(&folder.join("fence_keys"), KEYS);

@@ -157,12 +157,12 @@ macro_rules! stories {
 }
 
 stories! {
-    whatever_happens_the_laws_hold: Lab::begun, 0, 1;
-    whatever_happens_the_laws_hold_in_a_second_cluster: Lab::begun, 1, 1;
-    whatever_happens_the_laws_hold_in_a_third_cluster: Lab::begun, 2, 1;
-    whatever_happens_the_laws_hold_in_a_fourth_cluster: Lab::begun, 3, 1;
-    whatever_happens_the_laws_hold_in_a_fifth_cluster: Lab::begun, 4, 1;
-    whatever_happens_at_once_the_laws_hold: Lab::begun, 5, 2;
-    whatever_happens_to_two_without_a_third_the_laws_hold: begin_pair, 6, 1;
-    whatever_happens_to_two_with_a_quorum_disk_the_laws_hold: begin_with_disk, 7, 1;
+    invariants_hold_under_random_faults: Lab::begun, 0, 1;
+    invariants_hold_under_random_faults_in_a_second_cluster: Lab::begun, 1, 1;
+    invariants_hold_under_random_faults_in_a_third_cluster: Lab::begun, 2, 1;
+    invariants_hold_under_random_faults_in_a_fourth_cluster: Lab::begun, 3, 1;
+    invariants_hold_under_random_faults_in_a_fifth_cluster: Lab::begun, 4, 1;
+    invariants_hold_under_simultaneous_faults: Lab::begun, 5, 2;
+    invariants_hold_in_a_fenced_pair: begin_pair, 6, 1;
+    invariants_hold_in_a_pair_with_a_quorum_disk: begin_with_disk, 7, 1;
 }

@@ -1,5 +1,5 @@
-//! The recipes of `docs/guide/examples.md`, typed as they stand there on three fresh machines. Then somebody uses the service, and the machine that
-//! serves it loses its power.
+//! Runs the recipes of `docs/guide/examples.md` on three fresh machines, and cuts the power of the serving machine while
+//! a client uses the service.
 
 use crate::harness::wait::{LONG, until};
 use crate::site::{ADDRESSES, Site, commands, section};

@@ -43,7 +43,7 @@ fn nodes_are_adjusted_together_or_not_at_all() {
 }
 
 #[test]
-fn a_node_goes_back_by_itself_when_the_one_that_asks_is_lost() {
+fn trial_adjust_rolls_back_when_the_initiating_node_is_lost() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(91), lab.witnesses());
     lab.nodes[0].edit_config(&port(0), &port(1));

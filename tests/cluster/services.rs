@@ -127,7 +127,7 @@ esac
 "#;
 
 #[test]
-fn what_does_not_stop_on_an_isolated_node_is_killed_before_it_starts_elsewhere() {
+fn hung_service_on_an_isolated_node_is_killed_before_it_starts_elsewhere() {
     assert!(Cgroup::of("/".as_ref(), "").is_some(), "this machine has no cgroups of version 2 in /sys/fs/cgroup");
     let lab = Lab::new();
     let script = lab.scratch().join("stubborn");

@@ -28,7 +28,7 @@ fn a_client_of_one_tenure_is_not_let_into_a_later_one() {
 }
 
 #[test]
-fn nothing_is_forced_beside_a_holder_that_lives() {
+fn primary_force_is_refused_while_the_grant_holder_is_alive() {
     let lab = Lab::new();
     lab.types(1, "disconnect data");
     let answer = lab.nodes[1].shimai(&["primary", "--force", "--yes", "data"]);
@@ -38,7 +38,7 @@ fn nothing_is_forced_beside_a_holder_that_lives() {
 }
 
 #[test]
-fn an_operator_who_answers_for_all_others_goes_past_the_log_and_every_status_says_so() {
+fn promote_alone_bypasses_the_log_and_status_warns() {
     let mut lab = Lab::new();
     lab.wait_to_read(1, "cluster promote data --alone alpha charlie", "the cluster has quorum");
     lab.kill(ARBITER);
@@ -61,7 +61,7 @@ fn an_operator_who_answers_for_all_others_goes_past_the_log_and_every_status_say
 
 /// Bravo is not a cluster member, so like kernel DRBD it does not offer grants on the replication link.
 #[test]
-fn beside_a_peer_without_grants_the_manager_only_watches() {
+fn manager_does_not_promote_with_a_peer_without_grants() {
     let mut lab = Lab::apart();
     for side in 0..2 {
         lab.start(side);

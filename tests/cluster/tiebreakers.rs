@@ -25,7 +25,7 @@ pub(crate) fn wait_until_ready(lab: &Lab) {
 }
 
 #[test]
-fn the_disk_gives_its_vote_to_the_one_that_serves_or_to_the_one_that_is_left() {
+fn quorum_disk_vote_goes_to_the_serving_or_surviving_node() {
     let mut lab = with_disk();
     let (writer, witnesses) = (lab.writer(90), lab.witnesses());
     lab.wait_to_read(1, "simulate --cut alpha-bravo", "alpha claims the vote");
@@ -42,7 +42,7 @@ fn the_disk_gives_its_vote_to_the_one_that_serves_or_to_the_one_that_is_left() {
 }
 
 #[test]
-fn who_does_not_reach_the_router_leaves_the_vote_to_the_other() {
+fn node_failing_quorum_ping_leaves_the_disk_vote_to_its_peer() {
     find("ping");
     let lab = with_disk();
     lab.types(0, "property set quorum-ping=10.77.0.253,10.77.0.254");
@@ -54,7 +54,7 @@ fn who_does_not_reach_the_router_leaves_the_vote_to_the_other() {
 }
 
 #[test]
-fn a_check_that_fails_keeps_a_node_from_taking_over_and_takes_nothing_away() {
+fn failing_quorum_exec_blocks_takeover_but_does_not_demote() {
     let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(92), lab.witnesses());
     let fit = lab.scratch().join("fit");
@@ -72,7 +72,7 @@ fn a_check_that_fails_keeps_a_node_from_taking_over_and_takes_nothing_away() {
 }
 
 #[test]
-fn a_node_with_two_votes_does_without_the_one_with_one() {
+fn node_with_two_of_three_votes_takes_over_alone() {
     let mut lab = Lab::apart().begun_as_two(&[]);
     lab.wait_to_read(0, "quorum votes bravo 9", "1 to 8");
     lab.types(0, "quorum votes bravo 2");

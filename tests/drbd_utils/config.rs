@@ -43,7 +43,7 @@ fn ids(dump: &str) -> BTreeMap<(String, String), String> {
 }
 
 #[test]
-fn what_drbdadm_reads_we_read_and_print_alike() {
+fn files_accepted_by_drbdadm_produce_the_same_dump() {
     let mut differences = Vec::new();
     let files = files("accepted");
     assert!(files.len() >= 30, "{} files", files.len());
@@ -79,7 +79,7 @@ fn what_drbdadm_reads_we_read_and_print_alike() {
 }
 
 #[test]
-fn what_drbdadm_refuses_we_refuse_in_a_sentence() {
+fn files_rejected_by_drbdadm_are_rejected_with_a_message() {
     let mut report = String::new();
     let files = files("refused");
     assert!(files.len() >= 15, "{} files", files.len());

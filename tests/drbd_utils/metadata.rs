@@ -98,7 +98,7 @@ fn some_words(layout: &Layout, sectors: u64) -> Vec<Vec<u64>> {
 }
 
 #[test]
-fn the_tool_creates_the_bytes_that_we_create() {
+fn drbdmeta_creates_identical_metadata() {
     let wide = Striping { stripes: 4, stripe_blocks: 8 };
     for (placement, bytes, format, peers, striping) in [
         (Placement::Internal, 64 << 20, Format::V08, 1, Striping::default()),
@@ -128,7 +128,7 @@ fn the_tool_creates_the_bytes_that_we_create() {
 }
 
 #[test]
-fn the_tool_reads_every_field_and_word_that_we_write() {
+fn drbdmeta_reads_every_field_and_bitmap_word() {
     for (format, peers) in [(Format::V08, 1), (Format::V09, 1), (Format::V09, 3), (Format::V09, 7), (Format::V09, 31)] {
         let layout = layout(format, Placement::Internal, 256 << 20, peers, Striping::default());
         let mut superblock = Superblock::fresh(&layout);
@@ -162,7 +162,7 @@ fn the_tool_reads_every_field_and_word_that_we_write() {
 }
 
 #[test]
-fn the_tool_restores_our_text_to_our_bytes() {
+fn drbdmeta_restores_our_dump_to_identical_bytes() {
     for (format, peers) in [(Format::V08, 1), (Format::V09, 3), (Format::V09, 4)] {
         let layout = layout(format, Placement::Internal, 256 << 20, peers, Striping::default());
         let mut superblock = Superblock::fresh(&layout);
@@ -185,7 +185,7 @@ fn the_tool_restores_our_text_to_our_bytes() {
 /// drbdmeta and shimai must set the same bits for shimai's crash images, also where an extent crosses the end of the
 /// bitmap area.
 #[test]
-fn the_tool_applies_our_records_as_we_do() {
+fn drbdmeta_apply_al_sets_the_same_bits() {
     for (format, peers, bytes) in [
         (Format::V08, 1, 64 << 20),
         (Format::V09, 2, 64 << 20),

@@ -65,7 +65,7 @@ fn hosts(path: &Path) -> BTreeSet<String> {
 }
 
 #[test]
-fn questions_about_a_configuration_are_answered_as_by_drbdadm() {
+fn sh_queries_match_drbdadm() {
     let links = Links::new();
     let (mut differences, mut compared) = (Vec::new(), 0);
     for path in files() {
@@ -167,7 +167,7 @@ resource far { device minor 8; disk /dev/sdx1; meta-disk internal;
 ";
 
 #[test]
-fn each_question_is_about_what_was_named() {
+fn sh_queries_resolve_targets_like_drbdadm() {
     let links = Links::new();
     let file = links.write(RESOURCES);
     let targets = [

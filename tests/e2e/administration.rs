@@ -55,7 +55,7 @@ fn without_remarks(dump: &str) -> String {
 
 /// Bravo's disk is corrupted without the daemon's knowledge, so only a full resync repairs it.
 #[test]
-fn an_invalidated_peer_gets_everything() {
+fn invalidate_remote_causes_a_full_resync() {
     let cluster = Cluster::with_primary(Options::default());
     write_mib(&cluster, 4);
     cluster.wait_in_sync();
@@ -71,7 +71,7 @@ fn an_invalidated_peer_gets_everything() {
 }
 
 #[test]
-fn an_invalidated_node_gets_everything() {
+fn invalidate_causes_a_full_resync() {
     let cluster = Cluster::with_primary(Options::default());
     write_mib(&cluster, 4);
     cluster.wait_in_sync();
@@ -105,7 +105,7 @@ fn a_dumped_configuration_brings_the_pair_up() {
 }
 
 #[test]
-fn lint_names_the_place_of_what_has_no_effect() {
+fn lint_reports_the_location_of_an_option_without_effect() {
     let cluster = Cluster::new(Options { net: vec!["tcp-cork no", "use-rle yes"], ..Options::default() });
     let text = fs::read_to_string(cluster.a.config()).expect("the harness wrote it");
     let line = text.lines().position(|line| line.contains("tcp-cork")).expect("it stands there") + 1;
@@ -137,7 +137,7 @@ fn show_gi_explains_the_generations_that_get_gi_prints() {
 }
 
 #[test]
-fn a_daemon_that_is_told_to_shut_down_ends_in_order() {
+fn shutdown_exits_cleanly_and_needs_no_resync() {
     let mut cluster = Cluster::with_primary(Options::default());
     write_mib(&cluster, 2);
     let mut daemon = cluster.a.taken();
@@ -182,7 +182,7 @@ fn bench_loads_the_volume_and_counts_what_it_did() {
 }
 
 #[test]
-fn a_status_shows_all_and_counts() {
+fn status_verbose_and_statistics_show_details_and_counters() {
     let cluster = Cluster::with_primary(Options::default());
     let short = cluster.a.ok(&["status", RESOURCE]);
     write_mib(&cluster, 3);

@@ -113,7 +113,7 @@ fn the_scripts_are_plain_sh() {
 
 /// With no daemon running, the exit code distinguishes a bad call, bad cluster parameters and a problem on this node.
 #[test]
-fn the_agent_tells_whose_fault_it_is() {
+fn agent_exit_codes_distinguish_call_parameter_and_node_errors() {
     let cluster = Cluster::new(Options::default());
     let (agent, a) = (Agent::new(&cluster), &cluster.a);
     agent.does(a, "dance", UNIMPLEMENTED);
@@ -187,7 +187,7 @@ fn the_agent_starts_promotes_demotes_and_stops() {
 
 /// A failed stop would get the node fenced.
 #[test]
-fn a_daemon_that_ends_in_the_middle_of_an_action_fails_no_stop_and_promotes_nobody() {
+fn daemon_exit_during_an_action_passes_stop_and_fails_promote() {
     let mut cluster = Cluster::ready(Options::default());
     let agent = Agent::new(&cluster);
     let socket = cluster.a.run_dir().join("control.sock");

@@ -132,7 +132,7 @@ fn a_backup_among_writes_is_of_one_instant_on_all_volumes() {
 }
 
 #[test]
-fn a_chain_goes_on_after_a_restart_and_a_resize_and_begins_anew_when_both_have_crashed() {
+fn chain_survives_restart_and_resize_but_not_a_crash_of_both_nodes() {
     let mut cluster =
         Cluster::with_primary(Options { meta_disk: MetaDisk::Flexible, disk_mib: 16, ..Options::default() });
     backup(&cluster, &cluster.a, "full");
@@ -161,7 +161,7 @@ fn a_chain_goes_on_after_a_restart_and_a_resize_and_begins_anew_when_both_have_c
 }
 
 #[test]
-fn of_checkpoints_made_in_a_hurry_it_is_the_oldest_that_make_room() {
+fn rapidly_created_checkpoints_evict_the_oldest() {
     let cluster = Cluster::with_primary(Options::default());
     let made: Vec<_> = (0..20).map(|_| checkpoints(&cluster.b, "create").remove(0).name).collect();
     let kept: Vec<_> = checkpoints(&cluster.b, "list").into_iter().map(|it| it.name).collect();
@@ -193,7 +193,7 @@ fn libnbd_and_qemu_read_a_dirty_bitmap_and_an_image() {
 }
 
 #[test]
-fn nothing_is_restored_unasked_under_a_client_or_from_a_damaged_chain() {
+fn restore_is_refused_without_yes_while_in_use_or_from_a_damaged_chain() {
     let cluster = Cluster::with_primary(Options::default());
     let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
     for byte in [1, 2] {
@@ -225,7 +225,7 @@ fn nothing_is_restored_unasked_under_a_client_or_from_a_damaged_chain() {
 }
 
 #[test]
-fn what_has_rotted_on_one_node_and_is_found_by_verify_is_backed_up_again_on_the_other() {
+fn blocks_that_verify_finds_corrupt_are_in_the_next_incremental_backup() {
     let cluster = Cluster::with_primary(Options { net: vec!["verify-alg crc32c"], disk_mib: 16, ..Options::default() });
     write_at(&cluster.b.disks[0], 1 << 20, &[0xba; 4096]);
     backup(&cluster, &cluster.b, "full");

@@ -77,7 +77,7 @@ fn a_peer_that_is_too_small_is_refused() {
 }
 
 #[test]
-fn data_of_another_family_is_refused() {
+fn unrelated_data_is_refused() {
     let cluster = Cluster::with_primary(Options::default());
     cluster.b.ok(&["down", RESOURCE]);
     let generations = "1234567890ABCDEE:0000000000000000:1111111111111110:2222222222222220:1:1:0:0:0:0:0";

@@ -56,7 +56,7 @@ fn dirty_is_what_was_written_without_the_peer() {
 }
 
 #[test]
-fn the_holes_of_a_disk_that_is_behind_are_not_told_of() {
+fn holes_of_a_stale_disk_are_not_reported() {
     let cluster = Cluster::with_primary(Options::default());
     let uri = cluster.a.nbd_uri(0);
     cluster.a.ok(&["detach", RESOURCE]);

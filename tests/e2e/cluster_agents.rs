@@ -103,7 +103,7 @@ fn tool(folder: &Path, words: &[&str]) -> String {
 }
 
 #[test]
-fn an_agent_that_says_how_fit_it_is_is_promoted() {
+fn only_an_agent_that_sets_a_promotion_score_is_promoted() {
     let single = Single::begin();
     let monitors = ["op", "monitor", "interval=1s", "op", "monitor", "interval=2s", "role=Promoted", "promotable"];
     let create = |words: &[&str]| single.shimai(&[&["resource", "create"], words, &monitors].concat());

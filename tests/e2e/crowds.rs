@@ -41,7 +41,7 @@ fn a_thousand_clients_write_to_a_hundred_volumes() {
 }
 
 #[test]
-fn an_idle_client_is_closed_on_and_a_busy_one_is_not() {
+fn idle_client_is_disconnected_and_a_busy_one_is_not() {
     let cluster = primary_with(&["--nbd-idle-timeout=3", "--busy-poll=50"]);
     let (mut busy, mut idle) = (open(&cluster), open(&cluster));
     let end = std::thread::spawn(move || idle.reply().is_err());
@@ -54,7 +54,7 @@ fn an_idle_client_is_closed_on_and_a_busy_one_is_not() {
 }
 
 #[test]
-fn who_sits_on_memory_that_another_waits_for_is_closed_on() {
+fn client_holding_memory_that_another_needs_is_disconnected() {
     let cluster = primary_with(&["--nbd-memory=256"]);
     let mut deaf = [(); 4].map(|()| open(&cluster));
     for client in &mut deaf {

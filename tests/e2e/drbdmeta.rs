@@ -143,7 +143,7 @@ fn generations_read_alike() {
 
 /// On a 128 MiB disk, the metadata for one peer leaves 131032 KiB for a file system.
 #[test]
-fn a_file_system_is_spared_by_us_as_by_drbdmeta() {
+fn create_md_protects_an_existing_file_system_like_drbdmeta() {
     let cluster = Cluster::new(options(Format::V09, MetaDisk::Internal));
     let disk = &cluster.a.disks[0];
     for (kib, exit) in [(131_072, 40), (131_033, 40), (131_032, 0), (65_536, 0)] {

@@ -67,7 +67,7 @@ fn a_primary_whose_disk_fails_goes_on_with_the_peers() {
 }
 
 #[test]
-fn a_secondary_whose_disk_fails_holds_nobody_up() {
+fn secondary_disk_failure_does_not_block_writes() {
     let disk = FailingDisk::new(DISK_MIB << 20);
     let cluster = pair_with(options("on-io-error detach"), BRAVO, &disk.volume(), &disk.contents());
     let load = load(&cluster);
@@ -169,6 +169,6 @@ fn a_primary_whose_disk_is_full_goes_on_with_the_peers() {
 }
 
 #[test]
-fn a_secondary_whose_disk_is_full_holds_nobody_up() {
+fn full_secondary_disk_does_not_block_writes() {
     full(BRAVO);
 }

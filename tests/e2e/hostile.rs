@@ -37,7 +37,7 @@ fn throw_at(socket: &Path, seed: u64, beginnings: &[&[u8]]) {
 }
 
 #[test]
-fn garbage_on_the_nbd_socket_harms_nobody() {
+fn daemon_survives_garbage_on_the_nbd_socket() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 1, Ledger::default());
     let hello = [&[0, 0, 0, 3][..], b"IHAVEOPT", &[0, 0, 0, 7]].concat();
@@ -49,7 +49,7 @@ fn garbage_on_the_nbd_socket_harms_nobody() {
 }
 
 #[test]
-fn garbage_on_the_admin_socket_harms_nobody() {
+fn daemon_survives_garbage_on_the_admin_socket() {
     let mut cluster = Cluster::with_primary(Options::default());
     let deep = [&b"{\"verb\":"[..], &[b'['; 4000]].concat();
     throw_at(
@@ -89,7 +89,7 @@ fn throw_at_port(cluster: &Cluster, bytes: &[u8], manner: &str) -> Result<(), St
 }
 
 #[test]
-fn garbage_on_the_replication_port_harms_nobody() {
+fn daemon_survives_garbage_on_the_replication_port() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 4, Ledger::default());
     let mut dice = Dice::new(5);
@@ -111,7 +111,7 @@ fn garbage_on_the_replication_port_harms_nobody() {
 
 /// A fake peer sends valid initial and features packets, and then garbage.
 #[test]
-fn garbage_after_a_handshake_that_began_well_harms_nobody() {
+fn daemon_survives_garbage_after_a_valid_handshake_start() {
     let mut cluster = Cluster::with_primary(Options::default());
     // The daemon accepts another connection only while bravo is disconnected.
     cluster.b.ok(&["disconnect", RESOURCE]);
@@ -155,7 +155,7 @@ fn illegal_requests_are_refused_one_by_one() {
 
 /// Each client may request 128 MiB, but all share the resource's memory budget.
 #[test]
-fn clients_that_do_not_listen_share_one_budget() {
+fn clients_that_do_not_read_replies_share_one_memory_budget() {
     let mut cluster = Cluster::with_primary(Options::default());
     let open = || Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
     let mut deaf: Vec<Nbd> = (0..24).map(|_| open()).collect();

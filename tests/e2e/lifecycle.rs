@@ -14,7 +14,7 @@ use nix::sys::signal::Signal;
 use shimai::model::state::{ConnectionState, DiskState};
 
 #[test]
-fn a_terminated_primary_ends_in_order_and_needs_no_resync() {
+fn terminated_primary_exits_cleanly_and_needs_no_resync() {
     let mut cluster = Cluster::with_primary(Options { disk_mib: 256, formats: Format::MIXED, ..Options::default() });
     let load =
         Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..300).map(|at| at * 200).collect(), 1, Ledger::default());
@@ -32,7 +32,7 @@ fn a_terminated_primary_ends_in_order_and_needs_no_resync() {
 
 /// A second `up` leaves the role, the connection and open clients unchanged.
 #[test]
-fn up_twice_is_up_once() {
+fn up_is_idempotent() {
     let cluster = Cluster::with_primary(Options::default());
     let mut export = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     export.write(0, &[7; 4096]).expect("the write is done");
@@ -167,7 +167,7 @@ fn adjust_shows_a_plan_and_then_does_it() {
 
 /// An address change on one node is rolled back. The same change on both nodes is kept.
 #[test]
-fn an_adjustment_on_trial_is_taken_back_unless_the_peer_is_there_again() {
+fn trial_adjust_is_rolled_back_unless_the_peer_reconnects() {
     let cluster = Cluster::ready(Options::default());
     let (before, after) = (format!(":{PORT}"), format!(":{}", PORT + 1));
     cluster.a.edit_config(&before, &after);
@@ -215,7 +215,7 @@ fn net_options_change_node_by_node_while_applications_write() {
 }
 
 #[test]
-fn adjust_lists_what_waits_for_the_next_attach_until_it_came() {
+fn adjust_lists_deferred_options_until_the_next_attach() {
     let cluster = Cluster::with_primary(Options { disk: vec!["al-extents 100"], ..Options::default() });
     let node = &cluster.b;
     let plan = format!("detach {RESOURCE}/0 && attach {RESOURCE}/0    # al-extents; not done by adjust\n");
@@ -363,7 +363,7 @@ fn a_daemon_whose_log_is_not_read_serves_on() {
 
 /// The `shutdown` command may time out. The daemon still accepts `role` and `resume-io`, and then exits.
 #[test]
-fn a_shutdown_whose_asker_has_gone_ends_in_order() {
+fn shutdown_completes_after_its_client_times_out() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 4, Ledger::default());
     load.wait_for(200);
@@ -384,7 +384,7 @@ fn a_shutdown_whose_asker_has_gone_ends_in_order() {
 }
 
 #[test]
-fn a_configuration_is_meant_from_where_it_was_typed() {
+fn relative_config_path_is_resolved_in_the_clients_directory() {
     let mut cluster = Cluster::new(Options::default());
     cluster.create_md();
     cluster.a.start();
@@ -407,7 +407,7 @@ fn a_disk_of_a_resource_that_is_down_is_outdated_in_its_metadata() {
 }
 
 #[test]
-fn a_deadline_is_told_as_it_was_given() {
+fn timeout_message_shows_the_given_timeout() {
     let mut cluster = Cluster::new(Options::default());
     cluster.create_md();
     cluster.a.start();
@@ -419,7 +419,7 @@ fn a_deadline_is_told_as_it_was_given() {
 
 /// The disk hangs like a network disk whose server is gone.
 #[test]
-fn a_disk_that_does_not_answer_is_named_and_can_be_let_go() {
+fn hung_disk_is_named_in_errors_and_can_be_detached() {
     let disk = FailingDisk::new(64 << 20);
     let mut cluster = Cluster::new(Options { disk_mib: 64, ..Options::default() });
     let node = &mut cluster.a;
@@ -450,7 +450,7 @@ fn a_disk_that_does_not_answer_is_named_and_can_be_let_go() {
 }
 
 #[test]
-fn a_terminal_that_closes_ends_nothing() {
+fn sighup_does_not_stop_the_daemon() {
     let mut cluster = Cluster::new(Options::default());
     cluster.create_md();
     cluster.a.start();

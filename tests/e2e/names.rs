@@ -137,7 +137,7 @@ exists -
 }
 
 #[test]
-fn a_change_is_told_while_it_is_watched() {
+fn events2_reports_state_changes() {
     let cluster = pair();
     let watcher = Watcher::new(&cluster, &cluster.a, "drbdsetup events2 data");
     let agent = Watcher::new(&cluster, &cluster.a, "drbdsetup events2 --full --poll");
@@ -168,7 +168,7 @@ fn a_change_is_told_while_it_is_watched() {
 
 /// Each node calls its own handlers, and reports the calls in its event stream.
 #[test]
-fn a_split_brain_is_told_of_on_both_nodes() {
+fn events2_reports_split_brain_handlers_on_both_nodes() {
     // A handler that is not configured is reported too.
     let handlers = vec!["split-brain \"exit 3\""];
     let cluster = Cluster::with_primary(Options { style: Style::Nine, handlers, ..Options::default() });
@@ -185,7 +185,7 @@ fn a_split_brain_is_told_of_on_both_nodes() {
 
 /// Like drbd-reactor, poll for counters. Only objects whose counters changed are reported.
 #[test]
-fn counters_are_told_when_standard_input_asks() {
+fn events2_poll_reports_changed_counters_on_request() {
     let cluster = pair();
     let mut watcher = Watcher::new(&cluster, &cluster.a, "drbdsetup events2 --full --poll");
     let changes = |watcher: &Watcher, of: &str| {
@@ -231,7 +231,7 @@ fn drbdmon_shows_the_pair() {
 }
 
 #[test]
-fn the_tools_answer_by_their_names_and_exit_as_they_do() {
+fn drbdadm_and_drbdsetup_aliases_match_output_and_exit_codes() {
     let cluster = pair();
     let (a, b) = (&cluster.a, &cluster.b);
     assert_eq!(ok(a, "drbdadm role data"), "Primary/Secondary\n");
@@ -283,7 +283,7 @@ fn the_tools_answer_by_their_names_and_exit_as_they_do() {
 
 /// Sets temporary options with the syntax of `drbdadm` and `drbdsetup`.
 #[test]
-fn options_count_until_the_next_adjust() {
+fn temporary_options_last_until_the_next_adjust() {
     let cluster = pair();
     let node = &cluster.a;
     let differs = || ok(node, "drbdadm -d adjust data");
@@ -306,7 +306,7 @@ fn options_count_until_the_next_adjust() {
 
 /// Without a terminal there is no prompt, so a force that discards writes explains the loss and needs `--yes`.
 #[test]
-fn a_force_that_gives_writes_up_needs_a_word_but_not_under_drbds_name() {
+fn force_that_discards_writes_needs_yes_except_as_drbdadm() {
     let cluster = pair();
     let node = &cluster.b;
     node.ok(&["disconnect", RESOURCE]);
@@ -338,7 +338,7 @@ fn a_wait_ends_after_the_configured_time() {
 
 /// A Primary that crashed while disconnected is unlikely to find its peer, so `degr-wfc-timeout` applies.
 #[test]
-fn a_wait_is_as_long_as_is_configured_for_how_the_node_went_down() {
+fn wait_connect_uses_degr_wfc_timeout_after_a_degraded_crash() {
     let mut cluster = pair();
     cluster.a.edit_config("resource data {", "resource data {\n    startup { wfc-timeout 60; degr-wfc-timeout 3; }");
     cluster.b.ok(&["down", RESOURCE]);

@@ -168,7 +168,7 @@ fn disks_that_grow_while_the_daemons_are_down_are_found_again() {
 
 /// Each refusal gives its reason and a remedy.
 #[test]
-fn a_resize_that_cannot_be_is_refused_in_words() {
+fn impossible_resize_is_refused_with_a_reason() {
     let cluster = Cluster::with_primary(options(Format::V08));
     set_disk(&cluster.a, 100);
     let only_here = cluster.a.refused(&["resize", RESOURCE], 10);

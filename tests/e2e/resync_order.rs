@@ -52,7 +52,7 @@ fn the_second_volume_waits_for_the_first_on_both_nodes() {
 }
 
 #[test]
-fn a_circle_is_refused() {
+fn resync_after_cycle_is_refused() {
     let mut cluster = cluster(&format!("disk {{ resync-after {RESOURCE}/1; }}"));
     cluster.create_md();
     cluster.start();

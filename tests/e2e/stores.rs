@@ -90,7 +90,7 @@ fn a_store_that_cannot_unmap_offers_no_trim_and_writes_zeroes() {
 
 /// A metadata device shared by two volumes is held exclusively against other programs, like any other device.
 #[test]
-fn a_shared_metadata_device_is_taken_for_others_and_one_that_others_use_is_left_alone() {
+fn shared_metadata_device_is_held_exclusively_and_refused_when_in_use() {
     let mut cluster = Cluster::new(Options { volumes: 2, ..Options::default() });
     let image = cluster.scratch().join("meta.img");
     make_sparse(&image, 2 * (128 << 20));

@@ -133,7 +133,7 @@ fn libnbd_and_qemu_copy_through_tls() {
 }
 
 #[test]
-fn who_leaves_its_replies_unread_does_not_hold_up_the_end() {
+fn tls_client_with_unread_replies_does_not_block_shutdown() {
     let mut site = Site::serving(&[]);
     let script = nbd_script("leave_unread.py");
     let mut command = inside(&site.cluster.a.namespace, script.get_program().to_str().unwrap());
@@ -148,7 +148,7 @@ fn who_leaves_its_replies_unread_does_not_hold_up_the_end() {
 }
 
 #[test]
-fn each_mode_lets_in_whom_it_says() {
+fn each_tls_mode_admits_the_expected_clients() {
     for (mode, expected) in [("on", [true; 3]), ("require", [false, true, true]), ("verify-peer", [false, false, true])]
     {
         let site = Site::serving(&["--nbd-tls", mode]);
@@ -192,7 +192,7 @@ fn shared_port_applies_tls_and_the_allow_list() {
 }
 
 #[test]
-fn a_hang_up_brings_new_hosts_and_revocations_unless_the_folder_is_broken() {
+fn sighup_reloads_certificates_and_revocations_unless_invalid() {
     let site = Site::serving(&[]);
     let uris = [site.uri("db", ""), site.uri("db", "").replace(HOST, "localhost"), site.uri("web", "")];
     site.authority.issue(&site.folder("server/localhost"), "server", "localhost", FAR);
@@ -208,7 +208,7 @@ fn a_hang_up_brings_new_hosts_and_revocations_unless_the_folder_is_broken() {
 }
 
 #[test]
-fn a_daemon_does_not_start_with_less_than_was_asked_for() {
+fn daemon_refuses_to_start_with_unusable_tls_settings() {
     let site = Site::prepared(&[]);
     fs::copy(site.folder("db/client-key.pem"), site.folder("server/server-key.pem")).unwrap();
     for (options, words) in [(&[][..], "server-cert.pem"), (&["--nbd-tls=on", "--nbd-allow=data=db"], "verify-peer")] {

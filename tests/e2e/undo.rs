@@ -65,7 +65,7 @@ fn resolve(cluster: &Cluster) {
 }
 
 #[test]
-fn both_sides_are_shown_and_the_loser_can_be_had_back() {
+fn split_brain_show_lists_both_sides_and_undo_exports_the_loser() {
     let cluster = diverged(Options::default());
     let alpha = ("alpha changed 3 MiB without bravo since 2", serde_json::json!([[0, 3 * MIB]]));
     let bravo = ("bravo changed 5 MiB without alpha since 2", serde_json::json!([[2 * MIB, 5 * MIB]]));
@@ -122,7 +122,7 @@ fn both_sides_are_shown_and_the_loser_can_be_had_back() {
 
 /// One command on the surviving node resolves both sides, provided that bravo, although Primary, is not in use.
 #[test]
-fn the_node_that_is_kept_can_say_it_for_both() {
+fn split_brain_resolve_on_the_survivor_resolves_both_nodes() {
     let net = vec!["cram-hmac-alg sha256", "shared-secret \"between us\""];
     let cluster = diverged(Options { net, ..Options::default() });
     let before = disk(&cluster.b);
@@ -143,7 +143,7 @@ fn the_node_that_is_kept_can_say_it_for_both() {
 }
 
 #[test]
-fn a_peer_that_is_not_there_is_not_decided_over() {
+fn split_brain_resolve_does_not_discard_an_absent_peers_data() {
     let mut cluster = diverged(Options::default());
     cluster.b.kill9();
     let told = cluster.a.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
@@ -186,7 +186,7 @@ fn a_loser_that_is_killed_in_the_midst_of_the_resync_has_its_image_still() {
 }
 
 #[test]
-fn what_cannot_be_kept_is_not_discarded() {
+fn data_is_not_discarded_if_the_undo_snapshot_fails() {
     let cluster = diverged(Options::default());
     // Block the snapshot directory with a file.
     fs::write(cluster.b.folder.join("state/snapshots"), "").expect("the folder is ours");

@@ -318,7 +318,7 @@ fn a_refusal_names_what_helps_and_where() {
 /// I/O is suspended for lack of data. Alpha's disk was detached first, so only the peer has the latest acknowledged
 /// writes.
 #[test]
-fn held_requests_are_let_go_by_the_peer_that_has_the_data() {
+fn suspended_io_resumes_when_the_peer_with_the_data_returns() {
     let mut cluster = Cluster::new(Options::default());
     for node in cluster.nodes() {
         node.edit_config("resource data {", "resource data {\n    options { on-no-data-accessible suspend-io; }");
@@ -365,7 +365,7 @@ fn a_volume_that_only_one_node_has_is_named() {
 }
 
 #[test]
-fn a_disk_that_is_not_in_use_tells_why() {
+fn why_explains_a_failed_attach() {
     let mut cluster = Cluster::new(Options::default());
     cluster.start();
     let refused = cluster.a.shimai(&["up", RESOURCE]);

@@ -13,7 +13,7 @@ const SILENT: &[&str] = &["fence_ack_manual"];
 /// An agent that requires unfencing only cuts a node off from storage or the network, so it must not count as power
 /// fencing.
 #[test]
-fn all_agents_of_the_distribution_say_what_they_can_do() {
+fn metadata_of_all_installed_fence_agents_is_parsed() {
     find("fence_ipmilan", "fence-agents");
     block_on(async {
         let agents = Agents::new("n1");

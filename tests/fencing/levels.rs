@@ -65,7 +65,7 @@ fn the_next_level_has_its_turn_when_a_bmc_has_no_power() {
 }
 
 #[test]
-fn a_device_that_lies_is_named_and_not_believed() {
+fn device_that_falsely_reports_success_is_reported_and_skipped() {
     let folder = tempfile::tempdir().unwrap();
     script(folder.path(), "fence_liar", &["on", "off", "status"], "exit 0");
     let state = folder.path().join("dummy");

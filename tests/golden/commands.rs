@@ -80,7 +80,7 @@ fn stacked(lower: &str) -> String {
 }
 
 #[test]
-fn the_exit_code_says_whose_fault_it_is() {
+fn exit_codes_distinguish_usage_configuration_and_system_errors() {
     let place = Place::new(&resource("r", 0, "internal"));
     let missing = place.run_with(&["-c", "absent.res", "dump"], "");
     assert_eq!((missing.status.code(), said(&missing).trim_end()), (Some(20), MISSING));
@@ -123,7 +123,7 @@ fn the_sample_is_a_configuration() {
 }
 
 #[test]
-fn lint_and_dump_are_about_what_was_asked() {
+fn lint_and_dump_cover_only_the_named_resources() {
     let noisy = |name: &str, minor| resource(name, minor, "internal").replace("device", "net { tcp-cork no; } device");
     let place = Place::new(&format!("{}{}{}", noisy("r", 0), noisy("s", 1), stacked("r")));
     assert_eq!(place.ok(&["lint", "s"]).lines().count(), 1);
@@ -192,7 +192,7 @@ fn a_dump_is_restored_from_standard_input_and_identifiers_are_set() {
 
 /// The path must be absolute, because the dump may be read from another directory.
 #[test]
-fn a_template_is_named_from_the_root() {
+fn dump_prints_template_files_with_absolute_paths() {
     let place = Place::new(&resource("r", 0, "internal").replace("device", "template-file sub/common; device"));
     fs::create_dir(place.path("sub")).expect("the folder is ours");
     fs::write(place.path("sub/common"), "common { net { ping-int 3; } }").expect("room");

@@ -136,7 +136,7 @@ fn half_a_configuration_is_not_written() {
 }
 
 #[test]
-fn whatever_word_is_missing_the_result_loads() {
+fn import_result_loads_with_any_one_word_removed() {
     for file in ["cluster.conf", "corosync.conf", "keepalived.conf", "shown.crm", "web.txt"] {
         let text = fs::read_to_string(format!("{GUIDES}/{file}")).unwrap();
         let parts: Vec<&str> = text.split_inclusive([' ', '\n']).collect();

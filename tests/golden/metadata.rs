@@ -236,7 +236,7 @@ fn texts_written_by_hand_give_the_images_restored_from_them() {
 }
 
 #[test]
-fn crashed_images_become_what_the_tool_made_of_them() {
+fn apply_al_on_crashed_images_matches_drbdmeta() {
     for (name, verdict, corrupt) in [
         ("03-v08-crashed-primary", Verdict::Marked, 0),
         ("04-v08-torn-newest", Verdict::Marked, 1),
@@ -369,7 +369,7 @@ fn a_coarse_bitmap_is_restored_as_one() {
 }
 
 #[test]
-fn a_text_that_nobody_could_read_again_is_not_restored() {
+fn dump_that_would_produce_invalid_metadata_is_not_restored() {
     let (_directory, place) = unpacked(&image("19-v09-two-nodes-plausible"));
     let before = fs::read(&place.path).expect("the file");
     let text = offline::dump_md(&place, false).expect("a clean disk");

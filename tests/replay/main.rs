@@ -173,7 +173,7 @@ fn run(seed: u64) -> Result<(), u64> {
 }
 
 #[test]
-fn changed_conversations_do_no_harm() {
+fn resource_recovers_from_mutated_captures() {
     let number = |name| std::env::var(name).ok().map(|text: String| text.parse::<u64>().expect("a number"));
     if let Some(seed) = number("SHIMAI_REPLAY_SEED") {
         return play(seed);
@@ -190,7 +190,7 @@ fn changed_conversations_do_no_harm() {
 
 /// Unmodified captures must get replies from the resource, and take it through the connected and resync states.
 #[test]
-fn conversations_as_they_were_get_on() {
+fn unmodified_captures_reach_connected_and_resync_states() {
     let mut states = BTreeSet::new();
     for conversation in conversations() {
         let mut scene = scene(conversation);
@@ -209,7 +209,7 @@ fn conversations_as_they_were_get_on() {
 
 /// Injects every kind of packet once in each distinct state that the captures reach, and checks recovery each time.
 #[test]
-fn each_packet_at_each_wrong_time_does_no_harm() {
+fn resource_recovers_from_every_packet_in_every_state() {
     let mut seen = BTreeSet::new();
     let mut cases: Vec<(usize, usize)> = Vec::new();
     for (number, conversation) in conversations().iter().enumerate() {

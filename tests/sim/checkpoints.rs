@@ -94,7 +94,7 @@ impl World {
 }
 
 #[test]
-fn a_checkpoint_that_is_fetched_has_the_writes_that_another_primary_has_refused() {
+fn fetched_checkpoint_includes_writes_refused_by_another_primary() {
     use crate::profile::{FIRST_AMONG_OURS, Profile};
     for number in [5857, 5917, 197_132_291] {
         let failure = crate::runner::run(Profile::of(FIRST_AMONG_OURS + number), false).failure;

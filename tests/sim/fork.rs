@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_ladder_agrees_with_the_reference() {
+    fn simulator_generation_rules_match_the_reference_cases() {
         let (a, b, c, d) = (0x10, 0x20, 0x30, 0x40);
         let sync = b + GenerationId::SYNC_OFFSET;
         let cases = [

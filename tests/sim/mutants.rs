@@ -1,7 +1,7 @@
 //! Tests the simulator itself: each mutant (a deliberate bug) must be found within its seed budget, by a run that
 //! passes without it.
 //!
-//! Run `cargo test --release --features mutants --test sim every_planted_bug_is_found -- --nocapture`;
+//! Run `cargo test --release --features mutants --test sim every_mutant_is_found -- --nocapture`;
 //! `SHIMAI_SIM_MUTANT=n` selects one mutant. Each runs in its own process, because the mutant's number is read only
 //! once.
 
@@ -218,7 +218,7 @@ fn torn_logs(seed: u64) -> Profile {
 /// Runs mutant `number` in a child process. Returns the first failing seed and the violated invariant.
 fn search(number: u32) -> Option<(u64, String)> {
     let mut command = Command::new(std::env::current_exe().expect("the test program"));
-    command.args(["mutants::one_planted_bug", "--exact", "--nocapture"]).env("MUTANT", number.to_string());
+    command.args(["mutants::search_for_one_mutant", "--exact", "--nocapture"]).env("MUTANT", number.to_string());
     let text = String::from_utf8(command.output().expect("the test program runs").stdout).expect("it prints text");
     let (seed, law) = text.lines().find_map(|line| line.strip_prefix("FOUND "))?.split_once(' ')?;
     Some((seed.parse().ok()?, law.to_owned()))
@@ -245,7 +245,7 @@ fn missed<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) ->
 }
 
 #[test]
-fn every_planted_bug_is_found() {
+fn every_mutant_is_found() {
     let missed = [missed(PLANTED, run), missed(MANAGED, cluster::runner::run)].concat();
     assert!(missed.is_empty(), "not as expected: {missed:?}");
 }
@@ -257,9 +257,9 @@ fn look_for<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) 
     }
 }
 
-/// Run by `every_planted_bug_is_found`.
+/// Run by `every_mutant_is_found`.
 #[test]
-fn one_planted_bug() {
+fn search_for_one_mutant() {
     look_for(PLANTED, run);
     look_for(MANAGED, cluster::runner::run);
 }

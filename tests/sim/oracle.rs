@@ -572,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_is_nowhere_is_a_lie() {
+    fn acknowledging_a_write_that_no_copy_holds_is_an_error() {
         let mut oracle = Oracle::new(1);
         let id = oracle.submit(0, (8, 10), false);
         assert_eq!(oracle.acknowledge(id, [Some(&Contents::default()), None], None, false), Err(8));
@@ -594,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_is_no_longer_in_transit() {
+    fn arrived_write_is_no_longer_in_transit() {
         let mut oracle = Oracle::new(1);
         let id = oracle.submit(0, (8, 10), false);
         let here = holding(id);
@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_seen() {
+    fn misplaced_or_corrupt_sector_reads_as_garbage() {
         let mut bytes = stamp(7, 3, 1).to_vec();
         assert_eq!(look(3, Some(&bytes)), Seen::Write(7));
         assert_eq!(look(4, Some(&bytes)), Seen::Garbage, "another sector's data");

@@ -498,18 +498,18 @@ fn explore(swap: Option<Step>) -> impl Checker<Protocol> {
 }
 
 #[test]
-fn two_nodes_hold_the_laws_in_every_order_of_events() {
+fn invariants_hold_for_two_nodes_in_every_order_of_events() {
     explore(None).assert_properties();
 }
 
 #[test]
-fn so_do_three_if_the_one_that_returns_is_invalidated() {
+fn invariants_hold_if_a_swapped_node_is_invalidated_on_return() {
     explore(Some(Step::Swap { invalidates: true })).assert_properties();
 }
 
 /// This is a documented limit of generations for a single peer. It also shows that the model can fail.
 #[test]
-fn a_node_that_returns_as_it_was_breaks_them() {
+fn swapped_node_returning_without_invalidate_diverges() {
     let mut found = explore(Some(Step::Swap { invalidates: false })).discoveries().into_iter();
     let (law, path) =
         found.find(|(law, _)| ["D4", "D5", "G4"].contains(&&law[..2])).expect("data can differ unnoticed");

@@ -325,7 +325,7 @@ fn shrink(mut profile: Profile, mut failure: Failure) -> (Profile, Failure) {
 }
 
 #[test]
-fn seeds_hold_every_law() {
+fn invariants_hold_for_all_seeds() {
     let base = setting("SHIMAI_SIM_BASE").unwrap_or(1);
     let default = if cfg!(debug_assertions) { 60 } else { 2000 };
     let seeds = setting("SHIMAI_SIM_SEEDS").unwrap_or(default);
@@ -361,12 +361,12 @@ fn try_kind(first: u64, matters: &str, percent: u64) {
 }
 
 #[test]
-fn worlds_with_two_primaries_hold_every_law() {
+fn invariants_hold_with_two_primaries() {
     try_kind(FIRST_WITH_TWO_PRIMARIES, "promotions beside a Primary", 100);
 }
 
 #[test]
-fn worlds_with_policies_for_split_brains_hold_every_law() {
+fn invariants_hold_with_split_brain_policies() {
     try_kind(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
 }
 
@@ -376,18 +376,18 @@ fn runs_in_which_the_operator_follows_why_hold_every_invariant() {
 }
 
 #[test]
-fn restless_worlds_hold_every_law() {
+fn invariants_hold_with_resizes_reconnects_and_invalidations() {
     try_kind(FIRST_RESTLESS, "additions taken into use", 10);
 }
 
 #[test]
-fn worlds_with_checkpoints_and_delayed_barriers_hold_every_law() {
+fn invariants_hold_with_checkpoints_and_delayed_barriers() {
     try_kind(FIRST_AMONG_OURS, "checks: the peer's checkpoint", 100);
 }
 
 /// An invariant whose exemptions always apply could never fail.
 #[test]
-fn laws_with_many_exceptions_are_still_judged_often() {
+fn invariants_with_many_exemptions_are_still_checked_often() {
     let totals = run_many(1, 60, Profile::of, 1);
     for (judged, of, percent) in
         [("checks: no excess", "resyncs", 4), ("sectors read and put in one order", "sectors read", 25)]
@@ -405,7 +405,7 @@ fn one_seed() {
 }
 
 #[test]
-fn a_seed_runs_the_same_twice() {
+fn simulation_of_a_seed_is_deterministic() {
     let seeds = if cfg!(debug_assertions) { 12 } else { 200 };
     for seed in 1..=seeds {
         let [first, second] = [0, 1].map(|_| run(Profile::of(seed), false));

@@ -48,7 +48,7 @@ fn one_input() {
 }
 
 #[test]
-fn random_scripts_hold_every_law() {
+fn invariants_hold_for_random_fault_scripts() {
     let script = |seed: u64| {
         let mut rng = Rng::new(seed);
         // With longer waits, most runs would end before their scripts.

@@ -26,17 +26,17 @@ fn unsafe_code_lives_in_io_only() {
 }
 
 #[test]
-fn forbidden_words_stand_nowhere() {
+fn no_file_contains_a_forbidden_word() {
     assert_clean(sources("", ""), forbidden_words);
 }
 
 #[test]
-fn no_file_is_longer_than_its_noun() {
+fn no_rust_file_exceeds_the_line_limit() {
     assert_clean(sources("", "rs"), length);
 }
 
 #[test]
-fn every_source_file_begins_with_what_it_is() {
+fn every_source_file_starts_with_a_module_comment() {
     assert_clean(product_sources(), opening);
 }
 
@@ -63,7 +63,7 @@ fn a_planted_long_file_is_caught() {
 }
 
 #[test]
-fn a_planted_file_without_an_opening_is_caught() {
+fn missing_module_comment_is_detected() {
     assert_eq!(opening("src/a.rs", "//! What it is.\n"), []);
     assert_eq!(lines(opening("src/a.rs", "use std::fmt;\n")), [1]);
 }

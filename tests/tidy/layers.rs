@@ -97,7 +97,7 @@ fn an_import_by_crate_name_is_checked_too() {
 }
 
 #[test]
-fn the_root_declares_folders_and_nothing_else() {
+fn crate_root_only_declares_modules() {
     assert_clean(product_sources(), root_contents);
     let planted =
         "//! Words.\n\npub mod wire;\n#[allow(unsafe_code, reason = \"io\")]\npub mod io;\nuse engine::Loop;\n";
@@ -105,7 +105,7 @@ fn the_root_declares_folders_and_nothing_else() {
 }
 
 #[test]
-fn a_planted_arrow_that_points_up_is_caught() {
+fn upward_import_is_detected() {
     let up = "//! Words.\nuse crate::model::ids::NodeId;\nuse crate::engine::Loop;\n";
     assert_eq!(lines(arrows_up("src/wire/data.rs", up)), [3]);
     let grouped = "//! Words.\nuse crate::{\n    model::ids::NodeId,\n    nbd::{self, Export},\n};\n";

@@ -68,7 +68,7 @@ const IMPURE_WORDS: &[(&str, &str)] = &[
 const PURE_EXCEPTION: &str = "crates/model/src/mutants.rs";
 
 #[test]
-fn pure_folders_touch_nothing() {
+fn pure_modules_use_no_io_clock_or_randomness() {
     assert_clean(product_sources(), impurities);
 }
 

@@ -164,7 +164,7 @@ pub(crate) const FULL: &[Step] = &[
                 "mutants",
                 "--test",
                 "sim",
-                "every_planted_bug_is_found",
+                "every_mutant_is_found",
                 "--",
                 "--nocapture",
             ],
@@ -372,7 +372,7 @@ pub(crate) fn optimised(arguments: &[&str]) -> Command {
 }
 
 pub(crate) fn seeds(first: u64, count: u64) -> Command {
-    let mut command = optimised(&["--test", "sim", "seeds_hold_every_law", "--", "--nocapture"]);
+    let mut command = optimised(&["--test", "sim", "invariants_hold_for_all_seeds", "--", "--nocapture"]);
     let [first, count] = [first, count].map(|number| number.to_string());
     crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_BASE", &first), ("SHIMAI_SIM_SEEDS", &count)]);
     command

@@ -32,12 +32,12 @@ const E2E_SMOKE: &[&str] = &[
     "demo::the_demonstration_ends_with_nothing_lost_and_nothing_left",
     "drbdmeta::drbdmeta_applies_the_log_of_a_crashed_v09_disk_as_we_do",
     "failing_disks::a_primary_whose_disk_fails_goes_on_with_the_peers",
-    "lifecycle::a_disk_that_does_not_answer_is_named_and_can_be_let_go",
+    "lifecycle::hung_disk_is_named_in_errors_and_can_be_detached",
     "link::writes_and_a_resync_go_through_tls",
     "nbd_clients::discarded_ranges_stay_equal_on_both_nodes",
     "nbd_clients::fio_verifies_through_a_partition",
     "resize::a_v09_volume_grows_under_load_and_shrinks",
-    "undo::both_sides_are_shown_and_the_loser_can_be_had_back",
+    "undo::split_brain_show_lists_both_sides_and_undo_exports_the_loser",
 ];
 
 pub(crate) const E2E: Suite = Suite {
@@ -67,11 +67,11 @@ pub(crate) const CLUSTER: Suite = Suite {
     smoke: &[
         "crashes::all_die_at_once_and_nothing_is_lost",
         "crashes::the_other_node_is_promoted_when_the_primarys_node_is_lost",
-        "cuts::a_primary_that_is_cut_off_from_everybody_is_followed",
+        "cuts::isolated_primary_fails_over",
         "ecosystem::package::six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing",
         "moves::ten_moves_lose_nothing_and_a_client_follows_the_address",
         "pairs::each_of_two_takes_over_when_the_other_is_lost",
-        "random::whatever_happens_the_laws_hold",
+        "random::invariants_hold_under_random_faults",
     ],
     shares: Some(12),
 };

@@ -60,7 +60,7 @@ pub(crate) const QUICK: &[Step] = &[
         name: "seeds",
         heading: "300 simulation runs (SHIMAI_SIM_SEEDS)",
         work: Work::Cargo {
-            arguments: &["test", "--locked", "--test=sim", "seeds_hold_every_law"],
+            arguments: &["test", "--locked", "--test=sim", "invariants_hold_for_all_seeds"],
             environment: &[("SHIMAI_SIM_SEEDS", "300")],
         },
     },

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_dates() {
+    fn timestamps_convert_to_and_from_dates() {
         let check = |text: &str, seconds: u64, weekday: i64, day_of_year: i64, week: (i64, i64)| {
             let date = Date::from(Moment(seconds));
             assert_eq!(Date::parse(text), Some(Moment(seconds)), "{text}");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_no_calendar_has_are_refused() {
+    fn out_of_range_year_and_zone_offset_are_refused() {
         for text in ["9999999992026-12-22", "2026-12-22 20:15+999999999999999999:00"] {
             assert_eq!(Date::parse(text), None, "{text}");
         }

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_starts_twice_before_its_node_must_have_stopped_it() {
+    fn service_of_a_lost_node_starts_only_after_the_grace_period() {
         let web = "resource create web systemd:nginx\n";
         assert_eq!(planned(web, 2.0), (vec![], Some(Duration::from_millis(22_625))));
         assert_eq!(planned(web, 22.7), (vec!["start web on b".to_owned()], None));
@@ -188,7 +188,7 @@ mod tests {
 
     /// A new leader restarts the grace period, long after it ended under the previous leader.
     #[test]
-    fn what_runs_elsewhere_by_now_goes_on() {
+    fn new_grace_period_does_not_stop_an_already_recovered_service() {
         let (configuration, mut status) = lost("resource create web systemd:nginx\n");
         status.nodes.get_mut("b").expect("it is there").history = BTreeMap::from([("web".to_owned(), started())]);
         let heard = BTreeMap::from([("a".to_owned(), LOST)]);
@@ -214,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_goes_by_itself() {
+    fn virtual_ip_has_a_short_grace_period() {
         let address = "resource create address vip address=192.0.2.1\n";
         assert_eq!(planned(address, 2.0), (vec![], Some(Duration::from_millis(2925))));
         assert_eq!(planned(address, 3.0).0, ["start address on b"]);
     }
 
     #[test]
-    fn what_may_run_twice_and_what_follows_a_volume_start_at_once() {
+    fn clones_requires_quorum_and_volume_followers_have_no_grace_period() {
         let volume = "resource create data volume promotable\n\
                       resource create web systemd:nginx --group site --with data\n";
         let both = format!("{volume}resource create address vip address=192.0.2.1\n");

@@ -297,7 +297,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_follows_a_follower_depends_on_the_volume_too() {
+    fn indirectly_colocated_services_are_dependents_of_the_volume() {
         let state = state(
             "resource create data volume promotable\nresource create db Dummy --group site --with data\n\
              resource create web Dummy --with site\nresource create mail Dummy\n",
@@ -306,7 +306,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_is_in_something_disabled_is_disabled() {
+    fn member_of_a_disabled_group_is_disabled() {
         let state = state(
             "resource create web systemd:nginx --group site\nresource create db systemd:db\nresource disable site\n\
              resource meta db target-role=Started\n",
@@ -324,7 +324,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_volume_is_looked_for_and_started_before_anybody_counts() {
+    fn volume_without_a_record_is_probed_and_started_but_not_promoted() {
         let state = state("property set stonith-enabled=false\nresource create data volume promotable\n");
         let planned = planned(&state);
         for wanted in ["probe data on a", "probe data on b", "start data on a", "start data on b"] {
@@ -334,7 +334,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_not_promoted_any_more_is_not_stopped_for_that() {
+    fn promoted_volume_monitor_defaults_to_on_fail_demote() {
         let promoted = |text: &str| {
             let configuration = configuration(&state(text));
             let found = draft::find(&configuration.services, "data").expect("it is there").clone();
@@ -348,7 +348,7 @@ pub(super) mod tests {
 
     /// Otherwise the Primary would be demoted for a replica that never gets the grant.
     #[test]
-    fn a_wish_for_a_node_does_not_promote_a_copy_that_lacks_data() {
+    fn location_score_does_not_promote_a_copy_that_lacks_data() {
         let text = "property set stonith-enabled=false
 resource create data volume promotable
 constraint location add likes-b data-clone b INFINITY role=Promoted

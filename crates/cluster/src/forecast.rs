@@ -368,7 +368,7 @@ constraint order promote data-clone then start vip
     }
 
     #[test]
-    fn trouble_names_members() {
+    fn simulated_failure_must_name_existing_members() {
         let (state, _) = cluster();
         let parse = |lost: &[&str], cuts: &[&str]| {
             let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();

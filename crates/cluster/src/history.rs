@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cleaned_up_is_looked_at_anew() {
+    fn cleanup_clears_only_the_named_service_on_the_named_node() {
         let mut status = Status::default();
         for node in ["a", "b"] {
             for service in ["web", "db"] {
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_has_ended_in_order_is_told_from_one_that_was_away() {
+    fn graceful_shutdown_is_distinguished_from_an_absence() {
         let daemon = Some(Incarnation { counter: 3, random: 1 });
         let after = |says_goodbye: bool| {
             let mut status = Status::default();
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgiven_leaves_what_was_good() {
+    fn clearing_failures_keeps_the_successful_results() {
         let mut status = Status::default();
         for record in [record(1, "start", 0, 0), record(2, "monitor", 10, 1)] {
             apply(&mut status, None, &ended("a", "web", record));
@@ -389,7 +389,7 @@ mod tests {
 
     /// The node was absent and is probed again. A monitor result from its absence would wrongly count as a failure.
     #[test]
-    fn a_result_that_was_wanted_before_its_node_joined_again_is_old() {
+    fn result_planned_before_the_node_rejoined_is_ignored() {
         let mut status = Status::default();
         let wanted = |after: u64, call| {
             let mut report = ended("a", "web", record(call, "monitor", 9, 0));

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn members_their_paths_and_the_work_are_told() {
+    fn status_text_lists_members_paths_and_activity() {
         let overview = Overview {
             seen_by: "alpha".into(),
             leader: Some("bravo".into()),
@@ -336,7 +336,7 @@ Current Activity:
     }
 
     #[test]
-    fn why_nothing_is_done_is_said() {
+    fn status_text_gives_the_reason_for_an_idle_leader() {
         let idle = |idle: Option<&str>| {
             let work = Work { doing: Vec::new(), idle: idle.map(str::to_owned) };
             let text = Overview { work, ..Overview::default() }.members_and_work();

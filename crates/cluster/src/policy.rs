@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_more_than_wishes_and_less_than_bans() {
+    fn policy_output_outweighs_preferences_but_not_bans() {
         check("", &["{}"], "start db on a, start web on b");
         check("", &[r#"{"db": ["b", "a"], "shop": ["b"]}"#], "start db on b, start web on b");
         check("", &[r#"{"db": []}"#], "start web on b");
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn no_instance_is_promoted_that_has_not_offered_itself() {
+    fn policy_does_not_promote_an_instance_without_a_promotion_score() {
         let answer = [r#"{"db": [], "shop": [], "pg-clone": ["b", "a"]}"#];
         for (score, promoted) in [("", "a"), ("-1", "a"), ("-INFINITY", "a"), ("1", "b")] {
             let scores = format!("node attribute a master-pg=100\nnode attribute b master-pg={score}");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_wanted_on_a_node_that_has_left() {
+    fn policy_locations_for_a_removed_node_are_dropped() {
         let state = state("resource create db Dummy");
         let (written, status) = (effective::written(&state), effective::status(&state, true));
         let wishes = Wishes::read(&written, br#"{"db": ["a", "b"]}"#).unwrap();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_question_keeps_its_form() {
+    fn policy_input_has_a_stable_json_format() {
         let state = state(SHOP);
         let (written, status) = (effective::written(&state), effective::status(&state, true));
         let plan = domain::plan(&written, &status, Moment(0));

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_if_one_more_is_lost() {
+    fn effect_of_losing_one_more_member_is_predicted() {
         let case = |names: &str, lost: &str, expected: Outlook| {
             assert_eq!(electorate(names).without(lost), expected, "{names}")
         };
@@ -342,7 +342,7 @@ Quorum needs 2 of 3 votes, so 1 may be missing. If one more member is lost:
     }
 
     #[test]
-    fn two_votes_without_a_third_are_called_what_they_are() {
+    fn two_votes_without_a_third_give_a_warning() {
         let text = electorate("a b").explain();
         for expected in [
             "so it cannot fail over automatically if one member is lost.\nThe surviving node cannot know",

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_about_a_node_is_compared() {
+    fn node_attributes_are_compared_by_type() {
         let attributes = BTreeMap::from([("pingd".to_owned(), "1000".to_owned()), ("site".into(), "East".into())]);
         let case = |attribute: &str, relation, value: &str, kind, expected| {
             let rule = Rule::Attribute { attribute: attribute.into(), relation, value: value.into(), kind };
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_knows_when_to_look_again() {
+    fn date_rule_reports_its_next_change() {
         let none = BTreeMap::new();
         let at = |text: &str| Date::parse(text).unwrap();
         let hours = Rule::Calendar(vec![

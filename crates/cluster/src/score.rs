@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ban_outlives_every_wish() {
+    fn score_addition_saturates_and_minus_infinity_wins() {
         assert_eq!(Score::ALWAYS + Score::NEVER, Score::NEVER);
         assert_eq!(Score::new(5) + Score::ALWAYS, Score::ALWAYS);
         assert_eq!(Score::new(999_999) + Score::new(2), Score::ALWAYS);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_on_is_never_lost() {
+    fn attenuated_score_never_rounds_to_zero() {
         assert_eq!(Score::new(100).attenuated(0.5), Score::new(50));
         assert_eq!(Score::new(3).attenuated(0.5), Score::new(2));
         assert_eq!(Score::new(3).attenuated(-0.5), Score::new(-2));

@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_forgotten_only_after_it_was_to_leave_and_never_the_last() {
+    fn member_is_dismissed_only_after_leave_and_the_last_one_cannot_leave() {
         let mut state = ClusterState::default();
         for (node, number) in [("a", 1), ("b", 2)] {
             follow(&mut state, Entry::Admit { node: node.into(), member: member(number) }).unwrap();
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_follows_the_one_before_it() {
+    fn voter_set_epoch_must_increase_by_one() {
         let mut state = ClusterState::default();
         follow(&mut state, Entry::Found { name: "c".into(), charter: Charter { number: 1, random: 5 } }).unwrap();
         let rewrite = |number| Entry::Rewrite { charter: Charter { number, random: 6 }, dead: None };
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_start_is_not_taken_for_the_latest() {
+    fn start_of_an_older_incarnation_is_refused() {
         let mut state = ClusterState::default();
         follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
         let start = |counter, random| Entry::Start { node: "a".into(), incarnation: Incarnation { counter, random } };
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_counts_once_and_only_from_the_latest_start() {
+    fn result_is_applied_once_and_only_from_the_latest_incarnation() {
         let mut state = ClusterState::default();
         follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
         let start = |counter| Incarnation { counter, random: 7 };
@@ -550,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_word_of_fencing_does_not_erase_who_has_joined_since() {
+    fn late_fencing_report_does_not_clear_a_rejoined_node() {
         let mut state = ClusterState::default();
         follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
         let start = |counter| Incarnation { counter, random: 7 };

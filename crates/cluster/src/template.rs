@@ -119,7 +119,7 @@ mod tests {
                             monitor interval=9s role=Promoted stop timeout=90s meta priority=5 critical=false\n";
 
     #[test]
-    fn a_primitive_has_what_its_template_says_and_it_does_not() {
+    fn primitive_inherits_unset_values_from_its_template() {
         let (monitors, promoted) =
             ("op monitor interval=10s op monitor interval=1min", "op monitor interval=9s role=Promoted");
         let (stop, meta) = ("op stop timeout=90s", "meta priority=5 critical=false");
@@ -143,7 +143,7 @@ mod tests {
 
     /// Changing a template therefore has the same effect as changing each of its primitives.
     #[test]
-    fn plans_are_made_as_if_each_resource_said_it_itself() {
+    fn inherited_and_own_settings_compile_to_the_same_configuration() {
         let said = "Dummy a=1 op monitor interval=3s meta resource-stickiness=5";
         let rest = "resource meta g resource-stickiness=77\nservice update g recovery=disable\n";
         let own = format!("resource create x {said} --group g\nresource utilization x cpu=1 memory=3\n{rest}");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_what_is_written_sees_what_is_inherited() {
+    fn readers_of_the_uncompiled_configuration_see_inherited_values() {
         let state = state(
             "resource template create t volume resource=r0 peer-kind=kernel meta target-role=Stopped is-managed=false\n\
              resource create data @t promotable",
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_without_templates_is_stored_as_it_ever_was() {
+    fn configuration_without_templates_is_stored_without_template_fields() {
         let plain = load(&Configuration::default(), "resource create x Dummy").unwrap().configuration;
         let other = load(&plain, &format!("{TEMPLATE}resource create y @t")).unwrap().configuration;
         for (configuration, has_templates) in [(plain, false), (other, true)] {

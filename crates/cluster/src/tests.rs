@@ -36,7 +36,7 @@ const WEB: &str = "<primitive id='web' class='ocf' type='x'/>";
 const DATABASE: &str = "<primitive id='db' class='ocf' type='x'/>";
 
 #[test]
-fn a_new_service_is_looked_for_everywhere_and_then_started() {
+fn new_service_is_probed_on_all_nodes_and_then_started() {
     let expected = "Nodes:\n  a: online\n  b: online\n\nServices:\n  web: Stopped -> Started on a\n\nActions:\n   \
                     1. probe web on a\n   2. probe web on b\n   3. start web on a\n";
     assert_eq!(plan(WEB, "", &(up(1, "") + &up(2, ""))), expected);
@@ -60,7 +60,7 @@ fn a_lost_node_is_fenced_before_its_services_start_elsewhere() {
 }
 
 #[test]
-fn who_waits_for_somebody_that_cannot_start_is_told_so() {
+fn service_ordered_after_an_unstartable_one_shows_that_reason() {
     let order = "<rsc_order id='o' first='db' then='web'/><rsc_location id='l' rsc='db' node='a' score='-INFINITY'/>\
                  <rsc_location id='m' rsc='db' node='b' score='-INFINITY'/>";
     let known = record("web", "monitor", 7) + &record("db", "monitor", 7);
@@ -77,7 +77,7 @@ fn a_failed_stop_without_fencing_waits_for_an_operator() {
 }
 
 #[test]
-fn a_service_is_started_anew_when_it_was_told_something_else() {
+fn service_is_restarted_when_its_parameters_change() {
     let web = |value: u8| {
         format!(
             "<primitive id='web' class='ocf' type='x'><instance_attributes id='i'><nvpair name='alpha' value='x y'/>\
@@ -91,14 +91,14 @@ fn a_service_is_started_anew_when_it_was_told_something_else() {
 }
 
 #[test]
-fn what_has_left_the_configuration_is_stopped_and_forgotten() {
+fn deleted_service_is_stopped_and_its_history_cleared() {
     let text = plan(DATABASE, "", &(up(1, &record("web", "start", 0)) + &up(2, &record("db", "start", 0))));
     assert!(text.contains("web: Started on a -> Stopped (it was deleted from the configuration)"), "{text}");
     assert!(text.contains("stop web on a\n") && text.ends_with("clear the history of web on a\n"), "{text}");
 }
 
 #[test]
-fn a_node_ends_when_everything_has_left_it() {
+fn node_shuts_down_after_its_services_have_stopped() {
     let leaving = "<transient_attributes id='1'><instance_attributes id='s'><nvpair name='shutdown' value='1'/>\
                    </instance_attributes></transient_attributes><lrm id='1'>";
     let status = up(1, &record("web", "start", 0)).replace("<lrm id='1'>", leaving);

@@ -37,13 +37,13 @@ fn the_seeds_are_good() {
 
 proptest! {
     #[test]
-    fn a_damaged_text_is_taken_or_refused(seed in select(&[WORDS, CIB, AGENT][..]), at: Index, cut in 0..4usize, splinter in select(SPLINTERS)) {
+    fn corrupted_text_does_not_panic_a_decoder(seed in select(&[WORDS, CIB, AGENT][..]), at: Index, cut in 0..4usize, splinter in select(SPLINTERS)) {
         let at = at.index(seed.len() - cut);
         taken(&[&seed[..at], splinter, &seed[at + cut..]].concat());
     }
 
     #[test]
-    fn a_damaged_frame_is_taken_or_passed_over(address: core::net::IpAddr, at: Index, byte: u8, length in 0..128usize) {
+    fn corrupted_frame_does_not_panic_the_parser(address: core::net::IpAddr, at: Index, byte: u8, length in 0..128usize) {
         for mut frame in frames::announcements(address, Hardware([4; 6]), false) {
             *at.get_mut(&mut frame) = byte;
             frame.truncate(length);

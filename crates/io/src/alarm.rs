@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_rings_for_the_last_instant_that_was_asked_for_and_never_before() {
+    async fn alarm_never_fires_before_the_most_recently_set_deadline() {
         let mut alarm = Alarm::new().unwrap();
         let soon = |milliseconds| clock::now() + Duration::from_millis(milliseconds);
         for (given_up, wanted) in [(3_600_000, 5), (1, 30), (0, 0)] {

@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_descriptor_is_refused_the_lock_and_told_who_has_it() {
+    fn lock_conflict_names_the_holding_process() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("disk");
         let (first, second) = (BlockFile::open(&path, mode()).unwrap(), BlockFile::open(&path, mode()).unwrap());
@@ -631,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_cannot_write_and_other_things_are_no_store() {
+    fn read_only_store_rejects_writes_and_other_file_types_are_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("disk");
         drop(BlockFile::open(&path, mode()).unwrap());

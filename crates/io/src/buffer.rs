@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_needs_for_a_while_is_given_back() {
+    fn trim_frees_blocks_unused_since_the_last_trim() {
         let pool = BufferPool::new();
         let burst: Vec<_> = (0..10).map(|_| pool.take(32 << 20)).chain((0..10).map(|_| pool.take(4096))).collect();
         drop(burst);
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_rewound_only_when_nobody_holds_its_bytes() {
+    fn chunk_rewinds_only_when_no_slice_is_alive() {
         let pool = BufferPool::new();
         let mut chunk = pool.chunk_of(4096);
         chunk.append(b"x");

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_are_less_than_a_day_ahead() {
+    fn utc_offset_matches_the_date_command() {
         let program = std::process::Command::new("date").args(["-d", "@1797970530", "+%z"]).output().unwrap();
         let text = String::from_utf8(program.stdout).unwrap();
         let number: i32 = text.trim().parse().unwrap();

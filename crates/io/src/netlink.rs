@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_read() {
+    fn address_round_trips_through_a_netlink_message() {
         for text in ["192.0.2.10", "2001:db8::10", "fe80::10"] {
             let address = Address {
                 address: text.parse().unwrap(),

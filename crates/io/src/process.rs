@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_told_from_a_code() {
+    fn death_by_signal_is_reported_as_a_signal() {
         assert_eq!(run(&Command::shell("kill -TERM $$", LONG)).unwrap().exit, Exit::Signal(15));
     }
 }

@@ -257,7 +257,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
-    fn it_is_fed_and_stopped_with_the_magic_word() {
+    fn watchdog_writes_keepalives_and_the_magic_close_character() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("watchdog");
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_never_reset_anything_is_refused() {
+    fn open_refuses_non_watchdog_files_and_fractional_timeouts() {
         let file = tempfile::NamedTempFile::new().unwrap();
         assert!(matches!(Watchdog::open(file.path(), TIMEOUT), Err(WatchdogError::WrongKind { .. })));
         // A character device that is not a watchdog.

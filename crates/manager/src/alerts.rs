@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn programs_that_hang_or_are_missing_do_not_keep_others_from_being_told() {
+    async fn hung_or_missing_alert_programs_do_not_block_others() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {

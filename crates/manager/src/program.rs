@@ -158,7 +158,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_program_is_told_and_heard() {
+    fn program_gets_its_input_and_returns_output_and_status() {
         let answer = shell("cat; echo $WORD; echo oh >&2; exit 7", "in\n", LONG);
         assert_eq!(answer.ending, Ending::Exited(7));
         assert_eq!((&answer.output[..], &answer.errors[..]), (&b"in\nsaid\n"[..], &b"oh\n"[..]));
@@ -166,13 +166,13 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_read_to_its_end() {
+    fn large_output_is_drained_and_truncated() {
         let answer = shell("head -c 3000000 /dev/zero; exit 3", &"x".repeat(3_000_000), LONG);
         assert_eq!((answer.ending, answer.output.len()), (Ending::Exited(3), output::OUTPUT_MAX));
     }
 
     #[test]
-    fn who_takes_too_long_is_killed_with_all_it_has_started() {
+    fn timeout_kills_the_whole_process_group() {
         let answer = shell("sleep 1000 & echo $!; wait", "", Duration::from_millis(300));
         assert_eq!(answer.ending, Ending::TimedOut);
         let child = String::from_utf8(answer.output).unwrap();

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rest_ends_with_a_beat_or_with_the_calm() {
+    async fn due_sleeper_wakes_on_a_heartbeat_or_when_idle_mode_ends() {
         let pulse = Pulse::default();
         pulse.rest_until(Deadline::now() + MOMENT).await;
         let ends: [fn(&Pulse); 2] = [Pulse::beat, |pulse| pulse.set_calm(false)];

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_waited_for_is_said() {
+    fn restart_describes_what_it_waits_for() {
         let case = |fate: &Fate, node: Option<&str>, goal: Goal| match awaited(&[fate], node, goal) {
             Ok(None) => "nothing".to_owned(),
             Ok(Some(words)) => words,

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typing_error_is_told_the_nearest_name() {
+    fn typo_suggests_the_nearest_name() {
         let names = || ["ping-int", "connect-int", "timeout"].into_iter();
         assert_eq!(nearest("ping-itn", names()).as_deref(), Some("ping-int"));
         assert_eq!(nearest("conect-int", names()).as_deref(), Some("connect-int"));

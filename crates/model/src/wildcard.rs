@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_takes_what_it_must_and_stays_within_its_folder() {
+    fn wildcards_match_within_one_path_component() {
         for pattern in ["d/*.res", "d/?.?.res", "*/*", "d/[a-c].[!a].r*s*", "d/a.b.res"] {
             assert!(matches(pattern, "d/a.b.res"), "{pattern}");
         }

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_is_judged_by_what_was_acknowledged() {
+    fn block_must_match_its_last_acknowledged_version() {
         let mut load = Load::with_seed(7);
         load.blocks[3] = Block { version: 2, acknowledged: 2, uncertain: None };
         assert!(load.judge(3, &stamp(7, 3, 2)));

@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_numbers_can_be_read() {
+    fn large_numbers_get_thousands_separators() {
         assert_eq!([0, 999, 1000, 1_234_567].map(thousands), ["0", "999", "1,000", "1,234,567"]);
     }
 }

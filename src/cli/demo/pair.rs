@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_little_room_is_told_with_how_much_it_takes() {
+    fn low_disk_space_error_states_the_required_size() {
         let error = enough_room(Path::new("/small"), 12 << 20).unwrap_err().to_string();
         assert_eq!(
             error,

@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_told_where_it_is_served() {
+    fn client_endpoints_are_parsed_and_invalid_ones_refused() {
         let client: Client = "http://web.example:8080/health,http://[::1]".parse().unwrap();
         let page = |host: &str, port, path: &str| Place::Page { host: host.into(), port, path: path.into() };
         assert_eq!(client.places, [page("web.example", 8080, "/health"), page("::1", 80, "/")]);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_wait_counts() {
+    fn longest_gap_between_replies_is_recorded() {
         let begun = Instant::now();
         let after = |milliseconds| begun + Duration::from_millis(milliseconds);
         let mut pulse = Pulse { last: begun, longest: Duration::ZERO };
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_says_which_write_it_comes_from() {
+    fn stamp_identifies_its_write_and_detects_damage() {
         let mut bytes = stamp(7, 3, 99);
         assert_eq!((bytes.len(), number_of(7, 3, &bytes)), (BLOCK_BYTES, Some(99)));
         assert_eq!(number_of(7, 4, &bytes), None, "misplaced");
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_acknowledgement_takes_nothing_back() {
+    fn late_acknowledgement_does_not_lower_the_ledger() {
         let mut ledger = Ledger { acknowledged: vec![0; 2], ..Ledger::default() };
         ledger.acknowledge(1, 9);
         ledger.acknowledge(1, 7);

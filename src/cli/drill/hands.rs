@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_told_what_to_cause_and_its_words_are_heard() {
+    fn injector_program_gets_the_fault_and_its_stderr_is_reported() {
         let folder = tempfile::tempdir().unwrap();
         let text = "#!/bin/sh\n[ $1 = offers ] && echo unplug && exit 0\n\
                     [ $1 = mend ] && exit 0\necho \"cannot: $*\" >&2; exit 1\n";
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_offers_nonsense_is_refused() {
+    fn injector_program_that_offers_an_unknown_fault_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = script(folder.path(), "#!/bin/sh\necho explode\n");
         assert!(Program::new(&path).err().unwrap().to_string().contains("\"explode\", which is not a known fault"));

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_caused_is_left_out_and_says_why() {
+    fn unavailable_faults_are_skipped_with_a_reason() {
         let rows = plan(&scene(), &|_| Some("no hands".into()));
         let tried: Vec<Fault> = rows.iter().filter(|row| row.left_out.is_none()).map(|row| row.fault).collect();
         assert_eq!(tried, [Fault::Move, Fault::Standby, Fault::Fence], "commands need no hands");
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_has_one_word() {
+    fn every_fault_has_a_unique_name() {
         for (fault, word, _) in FAULTS {
             assert_eq!(Fault::named(word), Some(*fault));
         }

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_a_line_for_each_row_and_a_summary() {
+    fn text_report_has_a_line_per_scenario_and_a_summary() {
         let text = report().text();
         let expected = "\
 drill of cluster lab, volume data
@@ -228,7 +228,7 @@ drill of cluster lab, volume data
     }
 
     #[test]
-    fn programs_read_json_and_test_results() {
+    fn report_renders_as_json_and_junit() {
         let report = report();
         let value: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
         assert_eq!(value["findings"][1]["verdict"], "failed");
@@ -245,7 +245,7 @@ drill of cluster lab, volume data
     }
 
     #[test]
-    fn a_drill_that_tried_nothing_or_broke_off_is_not_good() {
+    fn empty_or_aborted_drill_does_not_pass() {
         let mut report = report();
         assert!(!report.is_good());
         report.findings.remove(1);

@@ -267,7 +267,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
     }
 
     #[test]
-    fn whatever_is_missing_is_named() {
+    fn each_deviation_from_the_normal_state_is_described() {
         let normal = Normal::found(&overview(), "data").unwrap();
         let lacks = |change: fn(&mut Overview)| {
             let mut overview = overview();
@@ -283,7 +283,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
     }
 
     #[test]
-    fn a_cluster_that_is_not_well_is_not_drilled() {
+    fn drill_refuses_a_degraded_cluster() {
         let mut lame = overview();
         lame.members[1].is_heard = false;
         assert!(Normal::found(&lame, "data").unwrap_err().to_string().ends_with("b is unreachable"));
@@ -293,7 +293,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
     }
 
     #[test]
-    fn a_node_that_is_back_at_once_was_fenced_all_the_same() {
+    fn restarted_or_unreachable_daemon_counts_as_ended() {
         let mut now = overview();
         now.members[1].start = Some("2".into());
         now.members[2].is_heard = false;

@@ -13,7 +13,7 @@ use crate::cluster::timeline::{Happening, Kind, tell};
 use crate::cluster::words::VERBS;
 
 #[test]
-fn the_first_variable_that_says_something_counts() {
+fn first_non_empty_locale_variable_selects_the_language() {
     let found =
         |all: &[(&str, &str)]| of_environment(|name| Some(all.iter().find(|(known, _)| *known == name)?.1.to_owned()));
     assert_eq!(found(&[("LANG", "ja_JP.UTF-8")]), Language::Japanese);
@@ -51,7 +51,7 @@ fn a_sentence_is_taken_apart_into_its_messages() {
 }
 
 #[test]
-fn what_others_have_written_is_not_taken_for_a_message_that_it_resembles() {
+fn foreign_text_that_resembles_a_message_is_not_translated() {
     for foreign in [
         "nginx not started on a",
         "not started on a",
@@ -65,13 +65,13 @@ fn what_others_have_written_is_not_taken_for_a_message_that_it_resembles() {
 }
 
 #[test]
-fn a_clause_behind_a_sentence_does_not_go_into_its_last_hole() {
+fn trailing_clause_is_not_absorbed_by_the_last_placeholder() {
     let said = JAPANESE.translate("a changed 4 KiB without b since 2026-01-01 10:00:00 UTC, generation A1");
     assert_eq!(said, "a は b と切断されている間に 4 KiB を変更しました (2026-01-01 10:00:00 UTC 以降)。世代 A1");
 }
 
 #[test]
-fn a_translation_has_the_holes_the_commands_and_the_options_of_its_message() {
+fn translation_keeps_placeholders_commands_and_options() {
     let holes = |format: &Format| format.holes.iter().map(|(hole, _)| hole.name.clone()).collect::<BTreeSet<_>>();
     for message in JAPANESE.messages() {
         let (english, translation) = (message.english.open(), message.translation.open());
@@ -98,7 +98,7 @@ fn no_message_is_taken_for_another_one() {
 }
 
 #[test]
-fn a_command_that_is_advised_can_be_typed_in_every_language() {
+fn suggested_commands_are_never_translated() {
     let mut commands: Vec<_> = VERBS.iter().map(|verb| format!("shimai {} {}", verb.path, verb.example)).collect();
     commands.extend(Arguments::command().get_subcommands().map(|it| format!("shimai {it} data")));
     for command in commands {
@@ -148,7 +148,7 @@ N が設定を変更しました: {node}";
 }
 
 #[test]
-fn what_has_too_many_readings_is_given_up() {
+fn translation_gives_up_on_text_with_too_many_parses() {
     for piece in ["a, ", "next: ", "( ", "a of b: "] {
         assert!(JAPANESE.translate(&(piece.repeat(1400 / piece.len()) + "all is well: end")).contains("end"));
     }

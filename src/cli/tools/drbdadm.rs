@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_becomes_one_of_shimai_for_each_target() {
+    fn drbdadm_command_becomes_one_shimai_command_per_target() {
         for (line, expected) in [
             ("status", "status"),
             ("status --json", "status --json"),
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn what_shimai_is_told_it_understands() {
+    fn translated_drbdadm_commands_are_valid_shimai_commands() {
         for verb in VERBS.iter().chain(RENAMED.iter().map(|(name, _)| name)) {
             let identifiers = if *verb == "set-gi" { "1:2 " } else { "" };
             let words = commands(&format!("{identifiers}{verb} data"));
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_in_words() {
+    fn invalid_command_line_is_refused_with_a_message() {
         for (line, complaint) in [
             ("", "a command is missing"),
             ("nosuch data", "Unknown command 'nosuch'"),
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_told_as_agents_read_them() {
+    fn version_output_consists_of_key_value_lines() {
         for line in ["--version", "-V", "status -V"] {
             let Ok(Asked::Text(text)) = asked(line) else { panic!("{line}") };
             assert!(text.lines().all(|line| line.split_once('=').is_some()), "{text}");

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn both_generations_are_understood() {
+    fn drbdsetup_syntax_of_versions_8_and_9_is_accepted() {
         for (line, expected) in [
             ("status", "status all"),
             (
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_in_words() {
+    fn invalid_command_line_is_refused_with_a_message() {
         for (line, complaint) in [
             ("", "a command is missing"),
             ("cstate data", "cstate needs RESOURCE PEER_NODE_ID, or a minor number"),

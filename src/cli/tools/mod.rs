@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_decides_wherever_it_is() {
+    fn tool_is_selected_by_file_name_in_any_directory() {
         for (program, expected) in [
             ("drbdadm", Some(Tool::Drbdadm)),
             ("/usr/sbin/drbdsetup", Some(Tool::Drbdsetup)),

@@ -168,7 +168,7 @@ mod tests {
     };
 
     #[test]
-    fn the_limit_is_that_for_how_the_node_went_down() {
+    fn wait_timeout_depends_on_how_the_node_went_down() {
         use Parting::{Alone, Ordinary, PeerOutdated};
         let typed = |line: &str| {
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_limit_is_refused_in_words() {
+    fn invalid_wait_option_is_refused_with_a_message() {
         let complaint = |word: &str| Typed::of("wait-sync", &[word.to_owned()]).unwrap_err();
         assert_eq!(complaint("--wfc-timeout=soon"), "invalid number of seconds \"soon\" (0 waits forever)");
         assert_eq!(

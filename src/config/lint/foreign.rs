@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_guides_write_is_named_and_its_cure_is_not() {
+    fn each_hazard_is_reported_and_its_fix_is_not() {
         let hosts = [("ha01".to_owned(), IpAddr::from([10, 10, 10, 1]))];
         let backup = "vrrp_instance A {\nnotify_master /up\n}\nvrrp_instance B {\nstate BACKUP\n";
         for (code, line, dangerous, cured) in [

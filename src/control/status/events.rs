@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_comes_first_in_drbds_order() {
+    fn initial_dump_lists_objects_in_drbd_order() {
         let expected = [
             "exists resource name:data role:Primary suspended:no force-io-failures:no may_promote:no \
              promotion_score:10102",
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_stand_where_drbdsetup_has_them() {
+    fn counters_are_positioned_as_in_drbdsetup() {
         let expected = [
             "exists resource name:data role:Primary suspended:no force-io-failures:no write-ordering:flush may_promote:no \
              promotion_score:10101",
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_make_no_line_and_go_with_one() {
+    fn counters_are_printed_only_with_a_state_change() {
         let write = |status: &mut ResourceStatus| status.volumes[0].written_kib += 4;
         assert_eq!(between(STATISTICS, write), Vec::<String>::new());
         assert_eq!(between(FULL, write), Vec::<String>::new());
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_what_was_there_before() {
+    fn diff_option_prints_previous_values() {
         let lines = between(DIFF, |status| {
             status.role = Role::Secondary;
             (status.volumes[0].disk, status.volumes[0].backing_dev) = (DiskState::Diskless, None);
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_a_change_and_its_end_is_told_by_the_states() {
+    fn resync_progress_is_an_event_and_its_end_shows_as_state_changes() {
         let (mut more, object) = (syncing(), "change peer-device name:data peer-node-id:1 conn-name:bravo volume:0");
         more.peers[0].volumes[0].sync.as_mut().expect("it syncs").done_percent = 18.71;
         assert_eq!(changes(&[syncing()], &[more.clone()], PLAIN), [format!("{object} done:18.71")]);
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_is_created_and_what_goes_is_destroyed_resource_last() {
+    fn objects_are_created_in_order_and_destroyed_in_reverse() {
         let actions = |lines: &[String]| -> Vec<String> {
             lines.iter().map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" ")).collect()
         };
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handler_is_named_with_what_it_is_about() {
+    fn handler_line_names_the_affected_peer_and_volume() {
         let call = HandlerCall {
             resource: "data".into(),
             peer: Some((1, "bravo".into())),
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn the_score_is_drbds() {
+    fn promotion_score_matches_drbd() {
         let score = |change: fn(&mut ResourceStatus)| {
             let mut status = pair();
             status.role = Role::Secondary;

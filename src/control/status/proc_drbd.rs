@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_pair_reads_as_in_the_kernel() {
+    fn healthy_pair_matches_kernel_output() {
         let expected = " 0: cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----
     ns:89 nr:7 dw:34 dr:12 al:5 bm:6 lo:2 pe:3 ua:4 ap:1 ep:1 wo:f oos:0
 ";

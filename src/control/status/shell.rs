@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_one_word_to_a_shell() {
+    fn names_are_shell_quoted() {
         assert_eq!(quoted("r-2.x_y"), "r-2.x_y");
         assert_eq!(quoted("a$(b)'c"), r"'a$(b)'\''c'");
     }

@@ -311,7 +311,7 @@ data role:Primary
     }
 
     #[test]
-    fn verbose_with_statistics_tells_everything_within_the_width() {
+    fn verbose_with_statistics_shows_all_fields_within_the_width() {
         let expected = "\
 data node-id:0 role:Primary suspended:no
     write-ordering:flush
@@ -328,7 +328,7 @@ data node-id:0 role:Primary suspended:no
     }
 
     #[test]
-    fn a_peer_that_is_not_there_shows_only_its_connection() {
+    fn disconnected_peer_shows_only_its_connection_state() {
         let mut status = pair();
         status.suspended.no_data = true;
         let peer = &mut status.peers[0];
@@ -392,7 +392,7 @@ data role:Primary
     }
 
     #[test]
-    fn nothing_configured_is_said() {
+    fn empty_status_says_that_nothing_is_configured() {
         assert_eq!(text(&[], PLAIN), "# No currently configured DRBD found.\n");
     }
 

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_line_is_named_and_its_password_is_not() {
+    fn parse_error_names_the_line_but_not_the_password() {
         for (text, why) in [
             ("# all\n\nadmin a:hush", "line 3: expected `viewer"),
             ("viewer hush", "line 1: expected `viewer"),
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_an_address_or_a_name_of_ours() {
+    fn host_header_must_be_an_address_or_a_known_name() {
         let is_own = |header: &&str| is_own_host(header, ["alpha"].into_iter());
         assert!(["Alpha", "alpha:9942", "localhost", "10.0.0.1:80", "[::1]:80"].iter().all(is_own));
         assert!(!["", "alpha.example", "10.0.0.1.example", "alpha@example", "alpha/x"].iter().any(is_own));
@@ -102,7 +102,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn nobody_gets_in_by_chance(header in "(Basic )?[ -~]{0,40}", file in "((viewer|operator) )?\\PC{0,40}") {
+        fn random_credentials_are_rejected(header in "(Basic )?[ -~]{0,40}", file in "((viewer|operator) )?\\PC{0,40}") {
             proptest::prop_assert!(Users::parse(&file).ok().and_then(|users| users.find(&header)).is_none());
         }
     }

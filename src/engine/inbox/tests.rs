@@ -138,7 +138,7 @@ fn short_frames_share_their_receives_however_they_are_mixed() {
 }
 
 #[test]
-fn memory_that_nobody_uses_any_more_takes_the_next_frame() {
+fn released_buffer_is_reused_for_the_next_frame() {
     let (mut inbox, frame) = (Inbox::new(&BufferPool::new(), Framing::Nbd), nbd_frame(4096, 1));
     let mut next = || receive(&mut inbox, &frame, &mut || frame.len()).remove(0);
     let first = next().as_ptr();
@@ -166,7 +166,7 @@ fn long_payloads_are_aligned_and_whole() {
 }
 
 #[test]
-fn a_frame_without_a_payload_does_not_make_the_next_payload_unexpected() {
+fn payload_after_a_frame_without_payload_is_aligned() {
     let mut inbox = Inbox::new(&BufferPool::new(), Framing::Nbd);
     let mut aligned = 0;
     for seed in 0..20 {
@@ -182,7 +182,7 @@ fn a_frame_without_a_payload_does_not_make_the_next_payload_unexpected() {
 }
 
 #[test]
-fn what_follows_a_digest_is_aligned() {
+fn data_after_a_digest_is_aligned() {
     let mut inbox = Inbox::new(&BufferPool::new(), Framing::Link);
     let stream = link_frame(8192, 20, 3).repeat(10);
     let out = receive(&mut inbox, &stream, &mut || 3000);
@@ -192,7 +192,7 @@ fn what_follows_a_digest_is_aligned() {
 }
 
 #[test]
-fn what_is_no_frame_passes_through() {
+fn unrecognized_bytes_pass_through() {
     let mut inbox = Inbox::new(&BufferPool::new(), Framing::Nbd);
     let stream: Vec<u8> = (0..100_000u32).map(|at| at as u8).collect();
     let out = receive(&mut inbox, &stream, &mut || 7000);

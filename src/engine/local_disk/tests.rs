@@ -103,7 +103,7 @@ impl Bench {
 }
 
 #[test]
-fn those_who_come_during_a_sync_share_the_next() {
+fn requests_arriving_during_a_sync_share_the_next_one() {
     let mut bench = Bench::new(true);
     for (ticket, operation) in (0..).zip([write(0, false, true), FLUSH, FLUSH, write(1, false, true)]) {
         bench.submit(ticket, operation);
@@ -121,7 +121,7 @@ fn those_who_come_during_a_sync_share_the_next() {
 }
 
 #[test]
-fn nothing_is_called_stable_beside_a_sync_that_fails() {
+fn failed_sync_fails_all_concurrent_writes_and_flushes() {
     let mut bench = Bench::new(true);
     let operations = [FLUSH, FLUSH, write(0, true, true), write(1, false, true), write(2, false, false)];
     for (ticket, operation) in (0..).zip(operations) {
@@ -134,7 +134,7 @@ fn nothing_is_called_stable_beside_a_sync_that_fails() {
 }
 
 #[test]
-fn syncs_succeed_again_only_for_a_machine_that_knows_of_the_loss() {
+fn syncs_succeed_again_only_after_the_replica_sees_the_failure() {
     let mut bench = Bench::new(true);
     bench.submit(0, FLUSH);
     bench.fail_first(refusal());
@@ -157,7 +157,7 @@ fn a_write_fails_alone_unless_it_is_its_sync_that_fails() {
 }
 
 #[test]
-fn more_than_a_ring_holds_is_done_in_turn() {
+fn operations_beyond_the_ring_capacity_are_queued() {
     let mut bench = Bench::new(true);
     let tickets = 0..OPERATIONS_MAX as u64 + 5000;
     tickets.clone().for_each(|ticket| bench.read(ticket));
@@ -177,7 +177,7 @@ fn a_full_ring_is_no_error_of_the_disk() {
 }
 
 #[test]
-fn what_gathers_in_the_page_cache_is_sent_on() {
+fn dirty_page_cache_is_written_back_at_the_threshold() {
     let payload = Bytes::from(vec![7; DISK_BYTES as usize]);
     for (direct, gathered) in [(false, [DIRTY_BYTES_MAX - DISK_BYTES, 0]), (true, [0, 0])] {
         let mut bench = Bench::new(direct);
@@ -193,7 +193,7 @@ fn what_gathers_in_the_page_cache_is_sent_on() {
 }
 
 #[test]
-fn what_has_not_begun_ends_with_its_disk() {
+fn queued_operations_fail_when_the_disk_is_released() {
     let mut bench = Bench::new(true);
     (0..JOBS_MAX as u64 + 2).for_each(|ticket| bench.read(ticket));
     let gone = bench.disks.release(0, &mut bench.ring);
@@ -209,7 +209,7 @@ fn what_has_not_begun_ends_with_its_disk() {
 }
 
 #[test]
-fn a_copy_that_fails_takes_no_other_of_its_batch_along_and_the_next_flush_syncs_these() {
+fn failed_inline_copy_spares_its_batch_and_next_flush_syncs_the_rest() {
     let mut bench = Bench::new(false);
     bench.disks.disks[0].as_mut().unwrap().inline = Punted::All;
     bench.submit(100, FLUSH);

@@ -23,7 +23,7 @@ fn poke(place: &MetadataPlace, offset: u64, bytes: &[u8]) {
 }
 
 #[test]
-fn new_metadata_says_that_the_data_is_unrelated_to_anything() {
+fn new_metadata_has_the_just_created_generation() {
     for (format, max_peers, line) in [
         (Format::V08, 1, "0000000000000004:0000000000000000:0000000000000000:0000000000000000:0:0:0:0:0:0:0\n"),
         (
@@ -43,7 +43,7 @@ fn new_metadata_says_that_the_data_is_unrelated_to_anything() {
 }
 
 #[test]
-fn what_is_there_is_overwritten_only_by_force() {
+fn existing_contents_are_overwritten_only_with_force() {
     let directory = tempfile::tempdir().unwrap();
     let place = place(&directory);
     create_md(&place, &new(Format::V08, 1)).unwrap();
@@ -119,7 +119,7 @@ fn not_even_force_puts_external_metadata_over_a_file_system() {
 }
 
 #[test]
-fn a_dump_comes_back() {
+fn dump_round_trips_through_restore() {
     let directory = tempfile::tempdir().unwrap();
     let place = place(&directory);
     create_md(&place, &new(Format::V08, 1)).unwrap();
@@ -169,7 +169,7 @@ fn a_device_in_use_is_refused_with_its_user() {
 }
 
 #[test]
-fn nothing_that_would_be_overwritten_is_overlooked() {
+fn data_anywhere_in_the_metadata_area_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("large");
     std::fs::File::create(&path).unwrap().set_len(1 << 40).unwrap();
@@ -184,7 +184,7 @@ fn nothing_that_would_be_overwritten_is_overlooked() {
 }
 
 #[test]
-fn a_file_is_looked_at_as_a_whole() {
+fn data_anywhere_in_a_file_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let place = place(&directory);
     poke(&place, 20 << 20, &[1]);
@@ -222,7 +222,7 @@ fn metadata_of_other_versions_is_named_and_kept() {
 }
 
 #[test]
-fn without_a_format_the_one_that_is_there_is_kept_even_if_it_is_torn() {
+fn existing_format_is_kept_by_default_even_if_corrupt() {
     let directory = tempfile::tempdir().unwrap();
     let place = place(&directory);
     let keep = NewMetadata { format: None, force: true, ..new(Format::V09, 1) };

@@ -5,7 +5,7 @@ use crate::engine::handle::{Answer, DifferenceWatcher};
 use crate::model::ids::CommandId;
 use crate::replica::{DifferenceRequest, Differences};
 
-/// Who is told the size of the differences, and what was told last.
+/// The receiver of updates on the size of the differences, and the last size that it was sent.
 pub(super) struct Watcher {
     notify: DifferenceWatcher,
     told: Option<u64>,

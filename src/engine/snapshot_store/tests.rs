@@ -120,7 +120,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(48) })]
 
     #[test]
-    fn a_store_that_is_cut_or_torn_behind_what_was_durable_holds_that(
+    fn durable_records_survive_a_truncated_or_torn_tail(
         mut steps in steps(),
         cut in 0.0..1.0f64,
         garbage in proptest::collection::vec(any::<u8>(), 0..64),
@@ -162,7 +162,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_not_sealed_is_nothing() {
+fn unsealed_snapshot_is_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     play(&path, &[Step::Save(3, 1), Step::Sync]);
@@ -172,7 +172,7 @@ fn what_was_not_sealed_is_nothing() {
 }
 
 #[test]
-fn what_is_damaged_is_not_shown() {
+fn reading_a_corrupt_block_fails() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     play(&path, &[Step::Seal, Step::Save(2, 0xa7), Step::Sync, Step::Save(1, 0x55), Step::Sync]);
@@ -188,7 +188,7 @@ fn what_is_damaged_is_not_shown() {
 /// Corruption in the durable part must fail `open` and leave the file unchanged, instead of silently shortening the
 /// snapshot.
 #[test]
-fn damage_is_no_torn_end() {
+fn corruption_in_the_durable_part_fails_open() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     let steps = [Step::Save(2, 0xa7), Step::Sync, Step::Seal, Step::Save(1, 0x55), Step::Sync];
@@ -262,7 +262,7 @@ impl Files {
 }
 
 #[test]
-fn a_snapshot_that_could_not_be_used_once_is_never_taken_for_whole() {
+fn snapshot_found_unusable_once_is_never_used_again() {
     let files = Files::new();
     let path = files.make(3);
     let whole = std::fs::read(&path).unwrap();
@@ -279,7 +279,7 @@ fn a_snapshot_that_could_not_be_used_once_is_never_taken_for_whole() {
 }
 
 #[test]
-fn the_youngest_snapshot_counts_and_one_that_it_may_have_replaced_does_not() {
+fn newest_snapshot_is_used_and_possibly_superseded_ones_are_not() {
     let files = Files::new();
     (9..=11).for_each(|number| drop(files.make(number)));
     assert_eq!(files.find(), (vec![11], Some(11), vec!["data.0.11.undo".to_owned()]));
@@ -292,7 +292,7 @@ fn the_youngest_snapshot_counts_and_one_that_it_may_have_replaced_does_not() {
 }
 
 #[test]
-fn a_new_snapshot_takes_nobodys_place() {
+fn create_never_overwrites_an_existing_file() {
     let files = Files::new();
     let path = files.make(1);
     let before = std::fs::read(&path).unwrap();
@@ -313,7 +313,7 @@ fn the_last_block_may_be_cut_off_by_the_end_of_the_device() {
 }
 
 #[test]
-fn a_file_is_called_by_resource_volume_and_number() {
+fn file_name_encodes_resource_volume_and_number() {
     let name = file_name("my.data", 3, 17);
     assert_eq!(parse_name(&name), Some(("my.data", 3, 17, false)));
     assert_eq!(parse_name("data.0.4.unusable"), Some(("data", 0, 4, true)));
@@ -322,7 +322,7 @@ fn a_file_is_called_by_resource_volume_and_number() {
 }
 
 #[test]
-fn a_store_leaves_others_their_room() {
+fn store_refuses_to_use_the_reserved_space() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = directory.path().join("snapshots");
     let post = Post { mailbox: Mailbox::new(1).unwrap(), is_closed: Arc::default() };

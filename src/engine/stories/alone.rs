@@ -78,7 +78,7 @@ fn clients_that_ask_for_more_than_a_ring_holds_wait_and_lose_nothing() {
 }
 
 #[test]
-fn a_secondary_turns_clients_away_in_words() {
+fn secondary_refuses_clients_with_a_message() {
     let node = Node::new(0, addresses());
     assert_eq!(node.open("data").err().unwrap(), "data is Secondary here");
     assert!(node.open("other").is_err());
@@ -113,7 +113,7 @@ fn a_volume_is_attached_once_and_only_one_daemon_has_it() {
 
 /// Holding the disk's lock simulates a hung disk.
 #[test]
-fn a_disk_that_is_still_being_opened_says_so_and_can_be_let_go() {
+fn disk_still_being_opened_is_reported_and_can_be_detached() {
     let node = Node::new(0, addresses());
     let disk = crate::io::block_file::BlockFile::open(node.disk(), Default::default()).unwrap();
     disk.lock().unwrap();
@@ -139,7 +139,7 @@ fn a_disk_that_is_still_being_opened_says_so_and_can_be_let_go() {
 }
 
 #[test]
-fn whoever_asks_for_the_end_while_it_comes_is_told_of_the_same_end() {
+fn concurrent_stop_requests_all_get_the_same_result() {
     let node = primary();
     let (sender, receiver) = mpsc::channel();
     for _ in 0..3 {
@@ -150,7 +150,7 @@ fn whoever_asks_for_the_end_while_it_comes_is_told_of_the_same_end() {
 }
 
 #[test]
-fn a_graceful_stop_lets_clients_go_and_leaves_clean_metadata() {
+fn graceful_stop_closes_clients_and_removes_the_socket() {
     let node = primary();
     let mut client = node.open("data").unwrap();
     client.write(0, &[1; 4096], false).unwrap();
@@ -183,7 +183,7 @@ fn clients_that_close_during_a_stop_do_not_hold_it_up() {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_crash() {
+fn acknowledged_write_survives_a_crash() {
     let mut node = primary();
     let mut client = node.open("data").unwrap();
     client.write(8192, &[5; 4096], false).unwrap();
@@ -214,7 +214,7 @@ fn a_client_that_does_not_read_its_replies_is_not_read_from() {
 }
 
 #[test]
-fn requests_whose_answers_nobody_reads_yet_are_answered_in_the_end() {
+fn client_that_reads_late_gets_all_replies() {
     let node = primary();
     let mut client = node.open("data").unwrap();
     client.ask_without_listening(4096, 4096);
@@ -225,7 +225,7 @@ fn requests_whose_answers_nobody_reads_yet_are_answered_in_the_end() {
 }
 
 #[test]
-fn connections_that_say_nothing_keep_nobody_out() {
+fn silent_connections_do_not_lock_out_a_new_client() {
     let node = primary();
     let silent: Vec<UnixStream> = (0..NBD_CLIENTS_MAX).map(|_| UnixStream::connect(node.socket()).unwrap()).collect();
     let greeted = |mut stream: &UnixStream| stream.read_exact(&mut [0; 18]);
@@ -240,7 +240,7 @@ fn connections_that_say_nothing_keep_nobody_out() {
 }
 
 #[test]
-fn who_comes_when_all_places_are_taken_is_turned_away_and_comes_again() {
+fn client_is_rejected_at_the_limit_and_accepted_once_a_slot_frees() {
     let node = primary();
     let mut clients: Vec<NbdClient> = (0..NBD_CLIENTS_MAX).map(|_| node.open("data").unwrap()).collect();
     assert!(node.open("data").is_err());
@@ -250,7 +250,7 @@ fn who_comes_when_all_places_are_taken_is_turned_away_and_comes_again() {
 }
 
 #[test]
-fn one_host_does_not_take_all_places() {
+fn one_host_cannot_take_all_connection_slots() {
     let node = Node::tuned(0, addresses(), |spec| spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap())));
     node.attach().unwrap();
     node.command(Command::Primary { force: true }).unwrap();
@@ -267,7 +267,7 @@ fn one_host_does_not_take_all_places() {
 }
 
 #[test]
-fn who_has_closed_its_half_is_answered_and_then_let_go() {
+fn half_closed_client_gets_its_replies_and_is_then_closed() {
     let node = primary();
     let mut client = node.open("data").unwrap();
     // The replies exceed the socket's buffer.
@@ -287,7 +287,7 @@ fn timers(server: SocketAddr) -> Vec<String> {
 }
 
 #[test]
-fn a_client_that_falls_silent_is_asked_whether_it_is_there() {
+fn idle_tcp_client_has_a_keepalive_timer() {
     let node = Node::tuned(0, addresses(), |spec| spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap())));
     node.attach().unwrap();
     node.command(Command::Primary { force: true }).unwrap();
@@ -334,7 +334,7 @@ fn clients_come_over_tcp_too_and_the_page_cache_may_be_used() {
 }
 
 #[test]
-fn who_dials_a_node_that_is_stand_alone_is_refused() {
+fn standalone_node_refuses_peer_connections() {
     let addresses = addresses();
     let node = Node::new(0, addresses);
     let is_refused = || {
@@ -387,7 +387,7 @@ fn a_coarse_bitmap_is_not_attached() {
 }
 
 #[test]
-fn a_peer_gets_a_slot_of_the_bitmap_that_nobody_has() {
+fn peer_is_assigned_a_free_bitmap_slot() {
     let node = Node::new(0, addresses());
     let layout = plant(&node, 4096, 3, |superblock| {
         superblock.node_id = NodeId::new(0);

@@ -73,7 +73,7 @@ fn demote(node: &Node) {
 }
 
 #[test]
-fn two_fresh_disks_connect_and_say_who_they_are() {
+fn fresh_nodes_connect_and_report_role_and_disk_state() {
     let nodes = connected(|_| ());
     let status = nodes[0].status();
     assert_eq!(status.peers[0].role, Role::Secondary);
@@ -104,7 +104,7 @@ fn a_forced_primary_is_copied_to_its_peer() {
 }
 
 #[test]
-fn what_is_written_here_is_there() {
+fn writes_are_replicated_in_both_directions() {
     let nodes = in_sync();
     let mut client = nodes[0].open("data").unwrap();
     let offsets: Vec<u64> = (0..600).map(|index| index * 7 % 1000 * 4096 + 512).collect();
@@ -125,7 +125,7 @@ fn what_is_written_here_is_there() {
 }
 
 #[test]
-fn what_a_node_missed_is_made_up_for_when_it_is_back() {
+fn missed_writes_are_resynced_after_a_reconnect() {
     let nodes = in_sync();
     nodes[1].command(Command::Disconnect { force: false }).unwrap();
     let mut client = nodes[0].open("data").unwrap();
@@ -155,7 +155,7 @@ fn a_secondary_that_crashed_catches_up() {
 }
 
 #[test]
-fn a_crashed_primary_is_followed_and_comes_back() {
+fn peer_takes_over_from_a_crashed_primary_which_then_resyncs() {
     let mut nodes = in_sync();
     let mut client = nodes[0].open("data").unwrap();
     client.write(0, &vec![1; 1 << 20], false).unwrap();
@@ -202,13 +202,13 @@ fn snapshots_of_the_loser(state: &tempfile::TempDir) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_was_lost_while_the_resource_ran_is_kept_as_long_as_it_is_to_be() {
+fn undo_snapshot_made_while_running_expires_after_its_retention() {
     let (state, nodes) = after_a_loss(Duration::from_secs(2));
     nodes[1].wait("removed at its age", |_| snapshots_of_the_loser(&state).is_empty());
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_read_holds_up_no_disk_and_is_not_shown_later() {
+fn unreadable_snapshot_does_not_block_attach_and_is_never_exported() {
     let (state, mut nodes) = after_a_loss(Duration::from_secs(10_000));
     let [path] = snapshots_of_the_loser(&state).try_into().expect("one is kept");
     let whole = std::fs::read(&path).unwrap();
@@ -278,7 +278,7 @@ fn is_quiet(status: &ResourceStatus) -> bool {
 }
 
 #[test]
-fn what_the_status_counts_is_what_has_happened() {
+fn status_counters_match_the_io_performed() {
     let nodes = in_sync();
     let quiet = || nodes.each_ref().map(|node| (node.wait("quiet", is_quiet), node.status()).1);
     let before = quiet();
@@ -306,7 +306,7 @@ fn what_the_status_counts_is_what_has_happened() {
 }
 
 #[test]
-fn a_resync_that_is_held_counts_its_time_and_no_progress() {
+fn paused_resync_counts_time_but_no_progress() {
     let nodes = in_sync();
     nodes[1].command(Command::Disconnect { force: false }).unwrap();
     nodes[0].open("data").unwrap().write(1 << 20, &vec![6; 1 << 20], false).unwrap();

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_goes_there_and_back() {
+    fn set_gi_and_get_gi_round_trip() {
         let mut superblock = fresh(Format::V08);
         let line = "1234567890ABCDEE:0000000000000000:1111111111111110:2222222222222220:1:1:0:0:1:0:0";
         assert_eq!(set_gi(&mut superblock, 0, line), Ok(()));

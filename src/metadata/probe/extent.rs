@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_cannot_be_is_none() {
+    fn implausible_size_is_unknown() {
         assert_eq!(extent(&[(0x438, &[0x53, 0xEF])]), Extent::Unknown, "no blocks");
         assert_eq!(extent(&[(0x438, &[0x53, 0xEF]), (0x404, &[1]), (0x418, &[60])]), Extent::Unknown, "a huge block");
         let xfs = [&b"XFSB\xFF\xFF\xFF\xFF"[..], &[0xFF; 8]].concat();

@@ -41,7 +41,7 @@ fn then(transcript: &str, byte: u8, count: usize) -> String {
 }
 
 #[test]
-fn what_is_sent_first_asks_for_structured_replies_and_opens() {
+fn client_opens_with_structured_reply_and_go() {
     let (_, hello) = Client::connect_bytes("data");
     let expected = "00000001 'IHAVEOPT' 00000008 00000000
                     'IHAVEOPT' 00000007 0000000c 00000004 'data' 0001 0003";
@@ -49,7 +49,7 @@ fn what_is_sent_first_asks_for_structured_replies_and_opens() {
 }
 
 #[test]
-fn requests_have_their_bytes() {
+fn requests_encode_to_the_expected_bytes() {
     let mut client = ready();
     let mut out = BytesMut::new();
     client.write(1, 512, b"abcd", true, &mut out);
@@ -66,7 +66,7 @@ fn requests_have_their_bytes() {
 }
 
 #[test]
-fn a_server_without_structured_replies_will_do() {
+fn client_accepts_simple_replies() {
     let data = read_result(&then("67446698 00000000 0000000000000007", 3, 1024));
     assert_eq!(data, Ok(Ok(Bytes::from(vec![3; 1024]))));
     let error = read_result("67446698 00000005 0000000000000007");
@@ -90,7 +90,7 @@ fn an_error_chunk_wins_over_data() {
 }
 
 #[test]
-fn a_server_that_answers_wrongly_is_found_out() {
+fn client_rejects_invalid_replies() {
     let twice = then("668e33ef 0000 0001 0000000000000007 00000208 0000000000000200", 4, 512);
     let whole = then("668e33ef 0000 0001 0000000000000007 00000408 0000000000000200", 4, 1024);
     let overlap = then("668e33ef 0000 0001 0000000000000007 00000009 0000000000000201", 4, 1);
@@ -110,7 +110,7 @@ fn a_server_that_answers_wrongly_is_found_out() {
 }
 
 #[test]
-fn a_refusal_reaches_the_caller_in_words() {
+fn refusal_error_includes_the_server_message() {
     let (mut client, hello) = Client::connect_bytes("logs");
     let mut session = session();
     let answer = sent(&feed(&mut session, hello));
@@ -122,7 +122,7 @@ fn a_refusal_reaches_the_caller_in_words() {
 }
 
 #[test]
-fn a_server_of_the_old_style_is_no_server_for_us() {
+fn client_rejects_a_server_without_fixed_newstyle() {
     let (mut client, _) = Client::connect_bytes("");
     assert_eq!(heard(&mut client, "'NBDMAGICIHAVEOPT' 0002"), Err(ClientError::NotFixedNewstyle));
     let (mut client, _) = Client::connect_bytes("");

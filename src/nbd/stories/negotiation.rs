@@ -116,7 +116,7 @@ fn transcripts_of_negotiation() {
 }
 
 #[test]
-fn the_old_way_to_open_is_padded_unless_declined() {
+fn export_name_reply_is_padded_unless_no_zeroes_is_set() {
     for (flags, padding) in [("00000001", 124), ("00000003", 0), ("00000000", 124)] {
         let mut session = session();
         feed(&mut session, hex(flags));
@@ -129,7 +129,7 @@ fn the_old_way_to_open_is_padded_unless_declined() {
 }
 
 #[test]
-fn structured_replies_bring_the_flag_for_one_chunk() {
+fn structured_replies_enable_send_df() {
     let mut session = session();
     feed(&mut session, hex("00000003"));
     feed(&mut session, option(OptionKind::STRUCTURED_REPLY, b""));
@@ -138,7 +138,7 @@ fn structured_replies_bring_the_flag_for_one_chunk() {
 }
 
 #[test]
-fn a_negotiation_that_cannot_go_on_is_closed_with_its_reason() {
+fn fatal_negotiation_error_closes_the_session_with_its_reason() {
     let long_name = "x".repeat(5000);
     let many = option(OptionKind::LIST, b"").repeat(257);
     let table: [(&str, Bytes, &str); 9] = [
@@ -206,7 +206,7 @@ fn greeted(tls: Tls) -> Session {
 }
 
 #[test]
-fn where_tls_is_required_nothing_is_told_without_it() {
+fn required_tls_refuses_options_before_starttls() {
     let mut session = greeted(Tls::Required);
     for kind in [3, 6, 7, 8, 9, 10, 11, 99].map(OptionKind) {
         assert_eq!(sent(&feed(&mut session, option(kind, &[0; 6])))[12..16], hex("80000005"), "{kind}");
@@ -221,7 +221,7 @@ fn plain_text_behind_starttls_ends_the_session() {
 }
 
 #[test]
-fn tls_begins_once_and_forgets_what_was_agreed_before() {
+fn starttls_works_once_and_resets_negotiated_options() {
     let mut session = greeted(Tls::Optional);
     feed(&mut session, option(OptionKind::EXTENDED_HEADERS, b""));
     let granted = Output::Send(hex("0003e889045565a9 00000005 00000001 00000000"));

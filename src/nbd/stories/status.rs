@@ -68,7 +68,7 @@ fn options_out_of_order_or_shape_are_refused() {
 }
 
 #[test]
-fn only_the_last_choice_counts_and_only_for_its_export() {
+fn only_the_last_set_meta_context_applies_and_only_to_its_export() {
     for last in ["00", &BOTH.replace("data", "logs")] {
         let mut session = opened(OptionKind::STRUCTURED_REPLY, &[BOTH, last]);
         let out = feed(&mut session, request(CommandNumber::BLOCK_STATUS, CommandFlags::NONE, 1, 0, 512));
@@ -119,7 +119,7 @@ fn a_bad_payload_is_refused_and_keeps_the_stream_in_step() {
 }
 
 #[test]
-fn who_agrees_on_one_header_and_sends_another_is_closed_on() {
+fn request_with_a_header_format_not_negotiated_closes_the_session() {
     for (headers, magic) in [(OptionKind::EXTENDED_HEADERS, "25609513"), (OptionKind::STRUCTURED_REPLY, "21e41c71")] {
         let out = feed(&mut opened(headers, &[]), hex(&format!("{magic} 0000 0000 {PLACE} 0000000000000200")));
         assert!(matches!(closed(&out), CloseReason::Malformed(_)), "{out:?}");

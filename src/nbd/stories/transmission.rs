@@ -18,7 +18,7 @@ fn opened_with(structured: bool, limits: Limits) -> Session {
 }
 
 #[test]
-fn a_read_is_answered_in_one_chunk_or_simply() {
+fn read_reply_is_one_chunk_or_a_simple_reply() {
     let data = Bytes::from(vec![7; 512]);
     let table = [
         (false, "67446698 00000000 000000000000002a"),
@@ -37,7 +37,7 @@ fn a_read_is_answered_in_one_chunk_or_simply() {
 }
 
 #[test]
-fn an_error_carries_words_when_it_can() {
+fn error_reply_has_a_message_only_with_structured_replies() {
     let table = [
         (false, "67446698 00000005 0000000000000001"),
         (true, "668e33ef 0001 8001 0000000000000001 0000000e 00000005 0008 'disk ill'"),
@@ -84,7 +84,7 @@ fn a_write_that_is_too_large_is_thrown_away_or_ends_the_session() {
 }
 
 #[test]
-fn all_that_writes_has_fua_under_the_name_that_writes_through() {
+fn writethrough_suffix_sets_fua_on_all_writing_commands() {
     use CommandKind::{Trim, Write, WriteZeroes};
     for (name, expected) in [("data", false), ("data/writethrough", true)] {
         let mut session = session();
@@ -212,7 +212,7 @@ fn replies_are_still_due_after_a_disconnect() {
 }
 
 #[test]
-fn a_payload_that_stops_half_way_is_no_command() {
+fn incomplete_payload_yields_no_command() {
     let mut session = opened(false);
     feed(&mut session, request(CommandNumber::WRITE, CommandFlags::NONE, 1, 0, 4096));
     assert_eq!(feed(&mut session, vec![0; 4095]), []);

@@ -72,7 +72,7 @@ fn anew(block: u64) -> Packet {
 
 /// The peer was UpToDate until now, so a comparison after a crash must show that it lacks writes.
 #[test]
-fn the_first_answer_ahead_waits_for_a_new_generation() {
+fn first_reply_when_ahead_waits_for_a_new_generation() {
     let mut scene = serving();
     let before = scene.generations();
     let first = scene.write(1, 1);
@@ -97,7 +97,7 @@ fn the_first_answer_ahead_waits_for_a_new_generation() {
 }
 
 #[test]
-fn whatever_is_marked_is_announced_though_it_was_marked_for_another_reason() {
+fn ahead_source_announces_blocks_marked_for_other_reasons() {
     let mut settings = impatient();
     settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
     let mut scene = Scene::begin_with(settings);
@@ -130,7 +130,7 @@ fn the_resync_begins_a_second_after_the_last_confirmation() {
 
 /// No data is in flight, but too many extents are active. No confirmation will arrive to trigger the resync.
 #[test]
-fn many_active_extents_are_too_much_too() {
+fn too_many_active_extents_count_as_congestion() {
     let mut settings = impatient();
     settings.peers[0].congestion = Congestion { policy: OnCongestion::PullAhead, fill_sectors: 0, extents: 1 };
     let mut scene = Scene::begin_with(settings);
@@ -160,7 +160,7 @@ fn a_mirrored_write_that_is_confirmed_late_is_announced_again() {
 }
 
 #[test]
-fn what_is_asked_of_a_source_ahead_is_put_off_and_what_was_sent_counts() {
+fn ahead_source_cancels_new_requests_and_accepts_acks_of_sent_data() {
     let mut scene = Scene::begin_with(impatient());
     scene.become_source(&[5, 6]);
     scene.say(Stream::Data, &request(5));
@@ -184,7 +184,7 @@ fn what_is_asked_of_a_source_ahead_is_put_off_and_what_was_sent_counts() {
 }
 
 #[test]
-fn a_target_that_falls_behind_confirms_what_it_was_sent_and_asks_no_more() {
+fn behind_target_acks_received_data_and_sends_no_more_requests() {
     let mut scene = Scene::begin();
     scene.become_target(&[3, 9]);
     scene.say(Stream::Data, &Packet::SyncUuid(NAME));
@@ -214,7 +214,7 @@ fn a_target_that_falls_behind_confirms_what_it_was_sent_and_asks_no_more() {
 
 /// The resync reply and the P_OUT_OF_SYNC arrive on different streams.
 #[test]
-fn an_answer_that_is_older_than_an_announcement_clears_nothing() {
+fn resync_reply_older_than_out_of_sync_packet_clears_no_bits() {
     for equal in [true, false] {
         let mut scene = Scene::begin();
         scene.become_target(&[3]);
@@ -235,7 +235,7 @@ fn an_answer_that_is_older_than_an_announcement_clears_nothing() {
 /// The UUID is sent before the source goes Ahead, and becomes durable after that. Covers the first resync and one after
 /// an earlier Ahead.
 #[test]
-fn a_name_that_is_overtaken_begins_nothing_but_lets_mirrored_writes_in() {
+fn sync_uuid_overtaken_by_ahead_admits_writes_but_starts_no_resync() {
     for again in [false, true] {
         let mut scene = Scene::begin();
         if again {
@@ -279,7 +279,7 @@ fn targeted_by_a_kernel(settings: Settings, blocks: &[u64]) -> Scene {
 /// Kernel DRBD does not announce a write to a block that it still has marked, and the target's ack then clears that
 /// mark.
 #[test]
-fn what_a_source_ahead_may_not_have_heard_of_is_copied_once_more() {
+fn blocks_with_unprocessed_acks_are_recopied_when_kernel_goes_ahead() {
     let mut scene = targeted_by_a_kernel(impatient(), &[3, 9]);
     scene.say(Stream::Data, &reply(3, 0xaa));
     assert_eq!((scene.heard_all(confirmed_of).len(), scene.bits()), (1, vec![9]));
@@ -290,7 +290,7 @@ fn what_a_source_ahead_may_not_have_heard_of_is_copied_once_more() {
 }
 
 #[test]
-fn what_a_source_had_heard_of_before_it_went_ahead_is_not_copied_again() {
+fn blocks_with_processed_acks_are_not_recopied_when_kernel_goes_ahead() {
     for hears in [true, false] {
         let mut settings = impatient();
         settings.volumes[0].resync.rate_kib = 40;
@@ -309,7 +309,7 @@ fn what_a_source_had_heard_of_before_it_went_ahead_is_not_copied_again() {
 
 /// The source's history no longer shows that its bitmap is relative to a resync UUID.
 #[test]
-fn a_source_that_went_ahead_of_its_resync_parts_from_a_target_that_may_be_done() {
+fn source_that_went_ahead_mid_resync_starts_a_generation_after_restart() {
     for restarts in [1, 2] {
         let mut scene = Scene::begin_with(impatient());
         scene.become_source(&[1, 2]);
@@ -334,7 +334,7 @@ fn a_source_that_went_ahead_of_its_resync_parts_from_a_target_that_may_be_done()
 }
 
 #[test]
-fn a_peer_that_was_left_behind_is_not_good_by_what_it_said_before_it_knew() {
+fn stale_state_packet_does_not_make_a_behind_peer_uptodate() {
     let mut scene = Scene::begin_with(impatient());
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -347,7 +347,7 @@ fn a_peer_that_was_left_behind_is_not_good_by_what_it_said_before_it_knew() {
 }
 
 #[test]
-fn a_target_that_was_left_behind_is_not_good_by_having_been_done() {
+fn late_resync_completion_does_not_make_a_behind_target_uptodate() {
     let mut scene = Scene::begin_with(impatient());
     scene.become_source(&[3]);
     scene.write(8, 1);
@@ -360,7 +360,7 @@ fn a_target_that_was_left_behind_is_not_good_by_having_been_done() {
 
 /// The target has never sent a request, so it may still have the common generation.
 #[test]
-fn an_unheard_resync_is_not_taken_back_once_its_source_has_gone_on() {
+fn unacknowledged_resync_uuid_is_kept_after_a_new_generation() {
     let mut scene = serving();
     scene.command(Command::InvalidateRemote { volume: 0 });
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
@@ -383,7 +383,7 @@ fn an_unheard_resync_is_not_taken_back_once_its_source_has_gone_on() {
 
 /// Writes to marked blocks are not announced, so the target would finish its resync without them.
 #[test]
-fn what_a_failed_flush_marks_while_ahead_is_told_by_a_handshake() {
+fn failed_flush_while_ahead_forces_a_new_handshake() {
     let mut settings = impatient();
     settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
     let mut scene = Scene::begin_with(settings);

@@ -105,7 +105,7 @@ impl Scene {
 }
 
 #[test]
-fn a_peer_that_is_to_be_kept_is_looked_for_by_one_that_gives_its_data_up() {
+fn standalone_node_applies_the_peers_resolution_and_reconnects() {
     let mut scene = Scene::split(settings());
     assert!(scene.listens());
     scene.come(ConnectionFeatures::OURS);
@@ -124,7 +124,7 @@ fn a_peer_that_is_to_be_kept_is_looked_for_by_one_that_gives_its_data_up() {
 }
 
 #[test]
-fn without_the_word_nothing_changes() {
+fn connection_without_a_resolution_leaves_the_node_standalone() {
     let kernel = ConnectionFeatures { features: Features(0xf), ..ConnectionFeatures::OURS };
     let mut scene = Scene::split(settings());
     scene.come(kernel);
@@ -143,7 +143,7 @@ fn without_the_word_nothing_changes() {
 }
 
 #[test]
-fn a_kernel_is_not_listened_to() {
+fn split_brain_with_a_kernel_peer_accepts_no_resolution() {
     let mut scene = Scene::begin();
     scene.promote();
     scene.write(1, 2);
@@ -165,7 +165,7 @@ fn a_kernel_is_not_listened_to() {
 }
 
 #[test]
-fn who_does_not_know_the_secret_decides_nothing() {
+fn unauthenticated_peer_cannot_resolve_a_split_brain() {
     for secret in [b"something else".as_slice(), SECRET] {
         let mut settings = settings();
         settings.peers[0].authentication = Some((HmacAlgorithm::Sha256, SECRET.to_vec()));
@@ -205,7 +205,7 @@ fn a_primary_is_demoted_unless_it_is_in_use() {
 }
 
 #[test]
-fn only_a_split_brain_is_waited_for() {
+fn standalone_node_listens_only_after_a_split_brain() {
     let mut scene = Scene::begin();
     assert!(!scene.machine.expects(0), "StandAlone from the beginning");
     scene.shake_hands(&EQUAL);
@@ -221,7 +221,7 @@ fn only_a_split_brain_is_waited_for() {
 }
 
 #[test]
-fn the_operator_hears_what_has_become_of_it() {
+fn resolve_command_reports_the_peers_reply() {
     let resolve = |keeps_ours| Command::Resolve { keeps_ours, without_undo: false };
     for (answer, keeps_ours) in [(Word::Heard, true), (Word::InUse, true), (Word::Decided, true), (Word::Heard, false)]
     {
@@ -247,7 +247,7 @@ fn the_operator_hears_what_has_become_of_it() {
 }
 
 #[test]
-fn a_peer_that_looks_for_us_too_is_told_in_the_handshake() {
+fn connecting_node_receives_the_resolution_in_the_handshake() {
     let mut scene = Scene::split(settings());
     scene.said.clear();
     scene.order(Command::Connect { discard_my_data: false, without_undo: false });

@@ -26,7 +26,7 @@ fn alone(blocks: impl IntoIterator<Item = u64>) -> Scene {
 }
 
 #[test]
-fn it_is_told_before_the_state_that_makes_the_peer_compare() {
+fn divergence_is_sent_between_uuids_and_state() {
     let mut scene = alone([1, 2, 5]);
     scene.greet(&RIVAL);
     assert_eq!(scene.heard_all(divergence_of), [divergence(&[(1, 3), (5, 6)], 0)]);
@@ -37,7 +37,7 @@ fn it_is_told_before_the_state_that_makes_the_peer_compare() {
 }
 
 #[test]
-fn ten_ranges_are_told_and_how_many_are_left() {
+fn divergence_lists_ten_ranges_and_counts_the_rest() {
     let mut scene = alone((0..12).map(|index| 2 * index));
     scene.greet(&RIVAL);
     let ranges: Vec<(u64, u64)> = (0..10).map(|index| (2 * index, 2 * index + 1)).collect();
@@ -45,7 +45,7 @@ fn ten_ranges_are_told_and_how_many_are_left() {
 }
 
 #[test]
-fn who_did_nothing_alone_and_who_meets_a_kernel_says_nothing() {
+fn divergence_is_not_sent_without_changes_or_to_a_kernel_peer() {
     let mut scene = Scene::begin();
     scene.greet(&EQUAL);
     assert_eq!(scene.heard_all(divergence_of), []);
@@ -61,7 +61,7 @@ fn who_did_nothing_alone_and_who_meets_a_kernel_says_nothing() {
 }
 
 #[test]
-fn what_the_peer_did_alone_is_known_as_long_as_the_split_brain() {
+fn peer_divergence_is_kept_with_the_split_brain() {
     for told in [Some(divergence(&[(2, 4)], 0)), None] {
         let mut scene = alone([1, 2]);
         scene.greet(&RIVAL);
@@ -75,7 +75,7 @@ fn what_the_peer_did_alone_is_known_as_long_as_the_split_brain() {
 }
 
 #[test]
-fn at_another_time_it_is_overlooked() {
+fn divergence_after_the_handshake_is_ignored() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.say(Stream::Data, &Packet::Divergence(divergence(&[(2, 4)], 0)));

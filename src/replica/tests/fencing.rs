@@ -50,7 +50,7 @@ fn is_suspended(scene: &Scene) -> bool {
 }
 
 #[test]
-fn how_a_node_went_down_is_known_until_its_peer_is_there() {
+fn previous_shutdown_state_is_reported_until_the_peer_connects() {
     let parting = |scene: &Scene| scene.machine.status(scene.now).peers[0].volumes[0].parting;
     let mut scene = primary(Fencing::DontCare);
     assert_eq!(parting(&scene), Parting::Ordinary);
@@ -73,7 +73,7 @@ fn how_a_node_went_down_is_known_until_its_peer_is_there() {
 }
 
 #[test]
-fn without_a_policy_nobody_is_asked() {
+fn dont_care_policy_runs_no_fence_handler() {
     let mut scene = primary(Fencing::DontCare);
     let write = scene.write(3, 1);
     lose(&mut scene);
@@ -82,7 +82,7 @@ fn without_a_policy_nobody_is_asked() {
 }
 
 #[test]
-fn resource_only_goes_on_while_the_handler_runs() {
+fn resource_only_keeps_serving_while_the_handler_runs() {
     let mut scene = primary(Fencing::ResourceOnly);
     let write = scene.write(3, 1);
     lose(&mut scene);
@@ -118,7 +118,7 @@ fn stonith_freezes_until_the_peer_is_known_not_to_be_in_use() {
 }
 
 #[test]
-fn an_answer_that_says_nothing_leaves_everything_frozen() {
+fn inconclusive_fence_exit_code_keeps_io_frozen() {
     for exit in [Some(6), Some(0), Some(1), Some(20), None] {
         let (mut scene, write) = frozen();
         scene.end_handler(Handler::FencePeer, exit);
@@ -148,7 +148,7 @@ fn without_a_handler_a_peer_cannot_be_fenced() {
 
 /// The peer returns before it is fenced, and the resync brings it the frozen write.
 #[test]
-fn a_peer_that_comes_back_gets_what_was_frozen() {
+fn returning_peer_gets_the_frozen_write_by_resync() {
     let (mut scene, write) = frozen();
     scene.cut_again();
     scene.shake_hands(&EQUAL);
@@ -188,7 +188,7 @@ fn a_peer_that_comes_back_gets_what_was_frozen() {
 
 /// A paused resync must not delay applications.
 #[test]
-fn a_frozen_write_does_not_wait_for_a_resync_that_is_held() {
+fn frozen_write_does_not_wait_for_a_paused_resync() {
     let holds: [fn(&mut Scene); 3] = [
         |scene| scene.order(Command::PauseSync { volume: 0 }),
         |scene| scene.event(Event::ResyncOrder { volume: 0, held: true }),
@@ -210,7 +210,7 @@ fn a_frozen_write_does_not_wait_for_a_resync_that_is_held() {
 
 /// A target may send its bitmap late, because it first saves the data that it will lose, possibly in a handler.
 #[test]
-fn a_frozen_write_waits_for_the_targets_word_and_not_for_its_bitmap() {
+fn frozen_write_waits_for_the_targets_state_but_not_its_bitmap() {
     let (mut scene, write) = frozen();
     scene.cut_again();
     scene.shake_hands(&EQUAL);
@@ -238,7 +238,7 @@ fn call_in_vain(scene: &mut Scene) {
 }
 
 #[test]
-fn a_peer_whose_kernel_takes_our_calls_is_not_back() {
+fn hung_peer_that_accepts_connections_does_not_count_as_back() {
     let (mut scene, write) = frozen();
     call_in_vain(&mut scene);
     scene.pass(Duration::from_secs(10_000));
@@ -256,7 +256,7 @@ fn a_peer_whose_kernel_takes_our_calls_is_not_back() {
 }
 
 #[test]
-fn an_operator_need_not_wait_for_a_peer_that_says_nothing() {
+fn resume_io_does_not_wait_for_a_silent_handshake() {
     let (mut scene, write) = frozen();
     call_in_vain(&mut scene);
     scene.order(Command::ResumeIo);
@@ -264,7 +264,7 @@ fn an_operator_need_not_wait_for_a_peer_that_says_nothing() {
 }
 
 #[test]
-fn a_promotion_waits_for_the_handler_though_the_peers_kernel_takes_our_calls() {
+fn promotion_waits_for_fence_peer_despite_a_silent_connection() {
     for (exit, expected) in [(4, true), (1, false)] {
         let mut scene = Scene::begin_with(fencing(Fencing::ResourceAndStonith));
         let id = scene.command(Command::Primary { force: false });
@@ -278,7 +278,7 @@ fn a_promotion_waits_for_the_handler_though_the_peers_kernel_takes_our_calls() {
 
 /// The peer continued alone meanwhile, so its data is newer rather than diverged.
 #[test]
-fn a_peer_that_took_over_makes_no_split_brain_of_a_frozen_primary() {
+fn takeover_from_a_frozen_primary_causes_no_split_brain() {
     let (mut scene, write) = frozen();
     scene.cut_again();
     scene.shake_hands(&NEWER);
@@ -289,7 +289,7 @@ fn a_peer_that_took_over_makes_no_split_brain_of_a_frozen_primary() {
 
 /// An older peer ignores the bitmap between equal generations, so the next attempt shows it a new one.
 #[test]
-fn an_older_peer_follows_a_frozen_primary_under_a_new_generation() {
+fn frozen_primary_starts_a_generation_for_an_older_protocol_peer() {
     let (mut scene, write) = frozen();
     scene.cut_again();
     scene.order(Command::Connect { discard_my_data: false, without_undo: false });
@@ -309,7 +309,7 @@ fn an_older_peer_follows_a_frozen_primary_under_a_new_generation() {
 }
 
 #[test]
-fn a_promotion_without_the_peer_asks_first() {
+fn promotion_without_the_peer_runs_fence_peer_first() {
     for (exit, expected) in [(Some(4), true), (Some(5), true), (Some(7), true), (Some(6), false), (Some(1), false)] {
         let mut scene = Scene::begin_with(fencing(Fencing::ResourceOnly));
         // It is unknown whether the peer has newer data.
@@ -336,7 +336,7 @@ fn a_promotion_without_the_peer_asks_first() {
 
 /// The promotion asks the peer instead, and the handler's result is ignored.
 #[test]
-fn a_peer_that_comes_while_it_is_being_fenced_is_asked() {
+fn promotion_asks_a_peer_that_connects_during_fencing() {
     let mut scene = Scene::begin_with(fencing(Fencing::ResourceAndStonith));
     let id = scene.command(Command::Primary { force: false });
     scene.shake_hands(&EQUAL);
@@ -360,7 +360,7 @@ fn force_promotes_against_the_handler() {
 }
 
 #[test]
-fn what_was_found_out_survives_the_power() {
+fn fenced_peer_stays_outdated_after_a_power_loss() {
     let (mut scene, _) = frozen();
     scene.end_handler(Handler::FencePeer, Some(7));
     scene.lose_power();
@@ -371,7 +371,7 @@ fn what_was_found_out_survives_the_power() {
 
 /// A Primary with a fencing policy leaves no peer behind that could be promoted.
 #[test]
-fn to_leave_a_primary_takes_the_peers_disk_along() {
+fn disconnect_on_a_fencing_primary_outdates_the_peer() {
     let mut scene = primary(Fencing::ResourceAndStonith);
     let id = scene.command(Command::Disconnect { force: false });
     let asked = scene.heard(|packet| match packet {
@@ -394,7 +394,7 @@ fn reply_of(packet: &Packet) -> Option<i32> {
 }
 
 #[test]
-fn a_fencing_primary_lets_go_only_of_an_outdated_peer() {
+fn fencing_primary_allows_disconnect_only_if_the_peer_outdates_itself() {
     let mut scene = primary(Fencing::ResourceAndStonith);
     let (none, outdated) = (StateWord::default(), DiskState::Outdated.number());
     scene.say(Stream::Data, &leaving(none, none));
@@ -406,7 +406,7 @@ fn a_fencing_primary_lets_go_only_of_an_outdated_peer() {
 
 /// The peer's disk has failed. It must become Outdated, or it would count as DUnknown after the disconnect.
 #[test]
-fn a_peer_without_a_disk_may_leave_and_be_left() {
+fn diskless_peer_disconnects_from_either_side_without_fencing() {
     for policy in [Fencing::ResourceOnly, Fencing::ResourceAndStonith] {
         for is_left in [false, true] {
             let mut scene = primary(policy);
@@ -473,7 +473,7 @@ fn a_secondary_that_is_left_by_a_fencing_primary_is_outdated() {
 
 /// The frozen node has started no generation, so the peer's disk will pass as equal to the lost one.
 #[test]
-fn a_flush_tells_of_a_write_that_went_with_the_disk_before_a_generation_did() {
+fn unconfirmed_write_is_reported_missing_if_disk_is_lost_while_frozen() {
     for is_confirmed in [true, false] {
         let mut scene = primary(Fencing::ResourceAndStonith);
         scene.write(3, 1);
@@ -502,7 +502,7 @@ fn attached_in_vain() -> (Scene, u64) {
 }
 
 #[test]
-fn a_primarys_disk_that_came_back_serves_when_the_peer_is_fenced() {
+fn reattached_primary_disk_serves_once_the_peer_is_fenced() {
     let (mut scene, write) = attached_in_vain();
     scene.end_handler(Handler::FencePeer, Some(4));
     assert_eq!((scene.state().disk, replied(&scene, write)), (DiskState::UpToDate, Some(true)));
@@ -510,7 +510,7 @@ fn a_primarys_disk_that_came_back_serves_when_the_peer_is_fenced() {
 }
 
 #[test]
-fn a_write_that_is_older_than_the_handshake_is_not_answered_under_the_targets_generation() {
+fn pre_handshake_write_is_not_acked_under_the_targets_generation() {
     let (mut scene, write) = attached_in_vain();
     scene.shake_hands(&EQUAL);
     assert_eq!((scene.state().conn, replied(&scene, write)), (ConnectionState::WfBitMapS, None));
@@ -520,7 +520,7 @@ fn a_write_that_is_older_than_the_handshake_is_not_answered_under_the_targets_ge
 
 /// The activity log is replayed only if the superblock has PRIMARY_IND.
 #[test]
-fn a_primary_writes_to_a_disk_that_has_come_when_its_superblock_tells_of_a_primary() {
+fn primary_writes_to_an_attached_disk_only_after_primary_ind_is_durable() {
     let mut scene = Scene::begin();
     scene.holds_back = is_superblock;
     scene.command(Command::Primary { force: false });
@@ -539,7 +539,7 @@ fn a_primary_writes_to_a_disk_that_has_come_when_its_superblock_tells_of_a_prima
 }
 
 #[test]
-fn a_peer_that_attaches_is_told_nothing_that_a_loss_of_power_would_take_back() {
+fn reply_to_an_attaching_peer_waits_for_a_durable_superblock() {
     let mut scene = primary(Fencing::DontCare);
     scene.holds_back = is_superblock;
     scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::UpToDate);
@@ -552,7 +552,7 @@ fn a_peer_that_attaches_is_told_nothing_that_a_loss_of_power_would_take_back() {
 }
 
 #[test]
-fn data_that_a_handshake_has_found_good_is_not_forced_any_more() {
+fn forced_promotion_keeps_the_generation_if_a_handshake_made_it_uptodate() {
     let mut scene = Scene::begin_with(fencing(Fencing::ResourceAndStonith));
     let id = scene.command(Command::Primary { force: true });
     assert_eq!(scene.handler(), Some(Handler::FencePeer));
@@ -563,7 +563,7 @@ fn data_that_a_handshake_has_found_good_is_not_forced_any_more() {
 
 /// The peer was a resync source and lost power before it recorded the end.
 #[test]
-fn a_frozen_primary_is_not_refused_for_the_resync_that_it_has_behind_it() {
+fn frozen_primary_reconnects_to_a_source_that_missed_the_resync_end() {
     let (mut scene, _) = frozen();
     scene.cut_again();
     scene.shake_hands(&Theirs { bitmap: THEIRS, ..EQUAL });
@@ -572,7 +572,7 @@ fn a_frozen_primary_is_not_refused_for_the_resync_that_it_has_behind_it() {
 }
 
 #[test]
-fn the_bitmap_of_a_peer_whose_attach_is_not_answered_yet_is_not_overlooked() {
+fn bitmap_from_a_peer_with_a_deferred_attach_forces_a_reconnect() {
     let mut scene = Scene::begin();
     scene.shake_hands(&NEWER);
     scene.holds_back = is_superblock;

@@ -36,7 +36,7 @@ fn a_flush_that_the_only_disk_has_failed_is_not_tried_again() {
 }
 
 #[test]
-fn a_write_that_the_peer_refuses_is_answered_under_a_new_generation() {
+fn write_refused_by_the_peer_is_acked_under_a_new_generation() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
     let write = scene.write(3, 1);
     let Data { sector, block_id, sequence, .. } = scene.heard(data_of);
@@ -46,7 +46,7 @@ fn a_write_that_the_peer_refuses_is_answered_under_a_new_generation() {
 
 /// The peer has the write, and is lost before the disk is reattached.
 #[test]
-fn a_disk_that_has_failed_a_flush_beside_a_good_one_does_not_serve_alone() {
+fn disk_that_failed_a_flush_cannot_reattach_without_the_good_peer() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
     scene.write(3, 1);
     scene.acknowledge();
@@ -61,7 +61,7 @@ fn a_disk_that_has_failed_a_flush_beside_a_good_one_does_not_serve_alone() {
 
 /// The target's superblock may claim for a while that its data is as good as the source's.
 #[test]
-fn a_write_that_a_finished_target_refuses_is_answered_under_a_new_generation() {
+fn write_refused_by_a_finished_target_is_acked_under_a_new_generation() {
     let mut scene = Scene::begin();
     scene.become_source(&[]);
     let (before, write) = (scene.generations().current, scene.write(3, 1));
@@ -72,7 +72,7 @@ fn a_write_that_a_finished_target_refuses_is_answered_under_a_new_generation() {
 
 /// The local disk fails while the peer's reply to `invalidate-remote` is in flight.
 #[test]
-fn a_peer_that_is_asked_to_give_its_data_up_saves_no_write() {
+fn write_only_on_a_peer_being_invalidated_is_not_acknowledged() {
     for policy in [OnIoError::PassOn, OnIoError::Detach] {
         let mut scene = serving(ReplicationProtocol::C, policy);
         scene.holds_back = is_data_write;
@@ -89,7 +89,7 @@ fn a_peer_that_is_asked_to_give_its_data_up_saves_no_write() {
 
 /// The peer has not confirmed the write, and the reattached disk may have lost it.
 #[test]
-fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_back() {
+fn write_covered_by_a_failed_flush_is_not_trusted_after_reattach() {
     let mut scene = serving(ReplicationProtocol::A, OnIoError::Detach);
     scene.write(3, 1);
     scene.acknowledge();
@@ -104,7 +104,7 @@ fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_b
 
 /// The write's reply has waited for the new generation.
 #[test]
-fn a_write_that_a_failed_flush_may_have_lost_is_not_answered_well_afterwards() {
+fn held_write_fails_if_a_failed_flush_may_have_lost_it() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
     let write = scene.write(3, 1);
     scene.holds_back = |_| true;
@@ -119,7 +119,7 @@ fn a_write_that_a_failed_flush_may_have_lost_is_not_answered_well_afterwards() {
 }
 
 #[test]
-fn no_superblock_counts_on_pages_that_a_failed_flush_may_have_lost() {
+fn bitmap_is_rewritten_before_the_superblock_after_a_failed_flush() {
     for command in [Command::NewCurrentUuid { volume: 0, clear_bitmap: false }, Command::Secondary] {
         let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
         scene.cut();
@@ -144,7 +144,7 @@ fn no_superblock_counts_on_pages_that_a_failed_flush_may_have_lost() {
 
 /// Otherwise the Primary would serve its waiting requests from that disk.
 #[test]
-fn an_outdated_disk_does_not_negotiate_with_a_peer_that_has_none() {
+fn outdated_disk_does_not_negotiate_with_a_diskless_peer() {
     let mut scene = Scene::begin();
     scene.order(Command::Outdate { volume: 0 });
     scene.order(Command::Detach { volume: 0, force: false });
@@ -156,7 +156,7 @@ fn an_outdated_disk_does_not_negotiate_with_a_peer_that_has_none() {
 
 /// The Primary acknowledged that write from its own disk, which it loses before the disks are compared.
 #[test]
-fn a_disk_that_comes_back_after_a_write_was_refused_is_not_current_by_itself() {
+fn reattached_disk_that_refused_a_write_is_outdated_without_comparison() {
     let mut sender = serving(ReplicationProtocol::C, OnIoError::Detach);
     sender.write(3, 1);
     let mut scene = Scene::begin();
@@ -169,7 +169,7 @@ fn a_disk_that_comes_back_after_a_write_was_refused_is_not_current_by_itself() {
 }
 
 #[test]
-fn an_outdated_disk_takes_no_write_of_a_primary_without_one() {
+fn outdated_disk_refuses_writes_from_a_diskless_primary() {
     let mut sender = serving(ReplicationProtocol::C, OnIoError::Detach);
     sender.write(3, 1);
     let mut scene = Scene::begin();
@@ -184,7 +184,7 @@ fn an_outdated_disk_takes_no_write_of_a_primary_without_one() {
 
 /// The detached local disk has no record that it is outdated.
 #[test]
-fn without_a_disk_nothing_is_answered_before_the_peers_has_a_generation_of_its_own() {
+fn replies_after_disk_loss_wait_for_the_peers_new_generation() {
     for is_told in [true, false] {
         let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
         scene.order(Command::Detach { volume: 0, force: true });
@@ -202,7 +202,7 @@ fn without_a_disk_nothing_is_answered_before_the_peers_has_a_generation_of_its_o
 const PROTOCOLS: [ReplicationProtocol; 3] = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
 
 #[test]
-fn without_a_disk_of_ours_a_flush_waits_for_the_peers() {
+fn diskless_flush_waits_for_the_peer_in_every_protocol() {
     for protocol in PROTOCOLS {
         let mut scene = diskless(protocol);
         let write = scene.write(5, 1);
@@ -216,7 +216,7 @@ fn without_a_disk_of_ours_a_flush_waits_for_the_peers() {
 }
 
 #[test]
-fn a_flush_that_fails_here_waits_for_the_peers() {
+fn locally_failed_flush_waits_for_the_peer() {
     for protocol in PROTOCOLS {
         let mut scene = serving(protocol, OnIoError::Detach);
         scene.write(5, 1);
@@ -233,7 +233,7 @@ fn a_flush_that_fails_here_waits_for_the_peers() {
 
 /// Linux reports a writeback error once, and the next flush succeeds without the lost data.
 #[test]
-fn what_a_failed_flush_may_have_lost_is_marked() {
+fn failed_flush_marks_unflushed_writes_out_of_sync() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
     scene.write(5, 1);
     scene.acknowledge();
@@ -248,7 +248,7 @@ fn what_a_failed_flush_may_have_lost_is_marked() {
 
 /// Without a peer the disk stays attached. Two flushes are in flight, and Linux reports the error only to the first.
 #[test]
-fn a_flush_does_not_hide_what_another_has_lost() {
+fn failed_flush_also_fails_a_concurrent_flush() {
     let mut settings = settings();
     settings.volumes[0].on_io_error = OnIoError::PassOn;
     let mut scene = Scene::begin_with(settings);
@@ -265,7 +265,7 @@ fn a_flush_does_not_hide_what_another_has_lost() {
 
 /// The peer may have lost power, which cannot be detected on reconnect.
 #[test]
-fn what_the_peer_has_not_confirmed_is_sent_again() {
+fn diskless_primary_retransmits_unconfirmed_writes() {
     let mut scene = diskless(ReplicationProtocol::C);
     let writes = [scene.write(5, 1), scene.write(6, 1)];
     scene.heard_all(data_of).into_iter().for_each(|data| scene.acknowledge_one(&data));
@@ -286,7 +286,7 @@ fn what_the_peer_has_not_confirmed_is_sent_again() {
 }
 
 #[test]
-fn a_write_waits_for_the_peers_generation_if_the_disk_cannot_say_that_it_is_inconsistent() {
+fn write_waits_for_peer_generation_if_inconsistent_cannot_be_recorded() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
     scene.holds_back = is_data_write;
     let write = scene.write(5, 1);
@@ -303,7 +303,7 @@ fn a_write_waits_for_the_peers_generation_if_the_disk_cannot_say_that_it_is_inco
 
 /// The former Primary already knows the generation that was started when its disk failed.
 #[test]
-fn who_follows_a_primary_without_a_good_disk_begins_a_generation_of_its_own() {
+fn successor_of_a_primary_without_a_good_disk_starts_a_generation() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let word = StateWord::default().with_role(Role::Primary.number()).with_conn(ConnectionState::Connected.number());
@@ -318,7 +318,7 @@ fn who_follows_a_primary_without_a_good_disk_begins_a_generation_of_its_own() {
 
 /// The peer was Primary meanwhile.
 #[test]
-fn nothing_is_sent_again_to_a_peer_that_has_gone_on() {
+fn nothing_is_retransmitted_to_a_peer_with_a_new_generation() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
     scene.holds_back = is_data_write;
     let write = scene.write(5, 1);
@@ -334,7 +334,7 @@ fn nothing_is_sent_again_to_a_peer_that_has_gone_on() {
 
 /// The write was acknowledged because the local disk had it, and that disk is lost.
 #[test]
-fn an_answered_write_that_the_peer_refuses_fails_the_next_flush() {
+fn acknowledged_write_refused_by_the_peer_fails_the_next_flush() {
     let mut scene = serving(ReplicationProtocol::A, OnIoError::Detach);
     let write = scene.write(5, 1);
     assert_eq!(scene.replies.get(&write), Some(&true));
@@ -380,7 +380,7 @@ fn a_disk_that_fails_a_flush_while_it_is_detached_confirms_nothing() {
 
 /// Both disks lose the write: the local one has failed, and the peer's cache is lost with its power.
 #[test]
-fn what_was_not_answered_when_the_peer_went_is_sent_again() {
+fn unacknowledged_write_is_resent_when_the_peer_returns() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
     scene.order(Command::Detach { volume: 0, force: true });
     let write = scene.write(5, 1);
@@ -392,7 +392,7 @@ fn what_was_not_answered_when_the_peer_went_is_sent_again() {
 
 /// If both nodes lose power, the disk that lacks the write must not pass for the newer one.
 #[test]
-fn a_write_that_failed_here_is_answered_when_the_disk_says_that_it_is_inconsistent() {
+fn locally_failed_write_is_acked_once_inconsistent_is_durable() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
     scene.holds_back = is_data_write;
     let write = scene.write(5, 1);
@@ -408,7 +408,7 @@ fn a_write_that_failed_here_is_answered_when_the_disk_says_that_it_is_inconsiste
 
 /// The peer may have been a diskless Primary on this disk, with writes awaiting retransmission.
 #[test]
-fn a_promotion_after_a_restart_shows_in_the_generation() {
+fn promotion_after_a_restart_changes_the_current_generation() {
     let mut scene = Scene::begin();
     scene.promote();
     let known = scene.generations();
@@ -420,7 +420,7 @@ fn a_promotion_after_a_restart_shows_in_the_generation() {
 }
 
 #[test]
-fn no_flush_overtakes_the_one_that_tells_of_a_missing_write() {
+fn no_flush_succeeds_before_a_missing_write_is_reported() {
     let mut settings = settings();
     settings.volumes[0].on_io_error = OnIoError::PassOn;
     let mut scene = Scene::begin_with(settings);

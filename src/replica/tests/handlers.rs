@@ -15,7 +15,7 @@ fn state_of(packet: &Packet) -> Option<StateWord> {
 }
 
 #[test]
-fn a_target_asks_before_it_gives_its_data_up() {
+fn target_runs_before_resync_target_before_sending_its_bitmap() {
     let mut scene = Scene::begin_with(with(&[Handler::BeforeResyncTarget, Handler::AfterResyncTarget]));
     scene.shake_hands(&NEWER);
     scene.say_bits(&[5]);
@@ -44,7 +44,7 @@ fn a_target_asks_before_it_gives_its_data_up() {
 }
 
 #[test]
-fn a_target_that_is_refused_keeps_its_data() {
+fn failed_before_resync_target_handler_leaves_the_data_intact() {
     for exit in [Some(1), Some(3), None] {
         let mut scene = Scene::begin_with(with(&[Handler::BeforeResyncTarget]));
         scene.shake_hands(&NEWER);
@@ -57,7 +57,7 @@ fn a_target_that_is_refused_keeps_its_data() {
 }
 
 #[test]
-fn a_source_asks_too_and_takes_a_handler_that_old_tools_do_not_know_for_none() {
+fn before_resync_source_allows_the_resync_on_exit_code_0_or_3() {
     for (exit, begins) in [(Some(0), true), (Some(3), true), (Some(1), false), (None, false)] {
         let mut scene = Scene::begin_with(with(&[Handler::BeforeResyncSource]));
         scene.become_source(&[5]);
@@ -70,7 +70,7 @@ fn a_source_asks_too_and_takes_a_handler_that_old_tools_do_not_know_for_none() {
 
 /// The handler's resync was aborted, and the next resync runs the handler again.
 #[test]
-fn an_answer_about_a_lost_connection_begins_nothing() {
+fn handler_result_from_a_lost_connection_starts_no_resync() {
     let mut scene = Scene::begin_with(with(&[Handler::BeforeResyncSource]));
     scene.become_source(&[5]);
     scene.cut();
@@ -84,7 +84,7 @@ fn an_answer_about_a_lost_connection_begins_nothing() {
 }
 
 #[test]
-fn a_split_brain_is_told_of() {
+fn split_brain_runs_both_split_brain_handlers() {
     let mut scene = Scene::begin_with(with(&[Handler::InitialSplitBrain, Handler::SplitBrain]));
     scene.promote();
     scene.write(3, 1);
@@ -95,7 +95,7 @@ fn a_split_brain_is_told_of() {
 }
 
 #[test]
-fn a_failed_disk_has_its_handler_before_the_peer_hears_of_it() {
+fn local_io_error_handler_starts_before_the_peer_is_notified() {
     let mut settings = with(&[Handler::LocalIoError, Handler::PriOnInconDegr]);
     settings.volumes[0].on_io_error = OnIoError::CallHandler;
     let mut scene = Scene::begin_with(settings);
@@ -127,7 +127,7 @@ fn a_failed_disk_has_its_handler_before_the_peer_hears_of_it() {
 
 /// The source's mirrored writes queue up meanwhile, within the usual limit.
 #[test]
-fn a_source_that_has_named_its_resync_is_held_back_while_the_handler_runs() {
+fn source_is_throttled_after_sync_uuid_while_the_target_handler_runs() {
     let mut settings = with(&[Handler::BeforeResyncTarget]);
     settings.peers[0].protocol = ReplicationProtocol::A;
     let mut scene = Scene::begin_with(settings);

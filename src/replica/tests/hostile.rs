@@ -49,7 +49,7 @@ fn our_own_challenge_is_not_answered() {
 }
 
 #[test]
-fn nothing_that_a_stranger_says_ends_the_search_for_the_peer() {
+fn unauthenticated_host_cannot_make_the_node_standalone() {
     let attempts: [fn(&mut Scene); 3] = [
         |scene| assert!(!is_let_in(scene, &[0; 32])),
         |scene| scene.say(Stream::Data, &Packet::Barrier(BarrierId([1, 0, 0, 0]))),
@@ -65,7 +65,7 @@ fn nothing_that_a_stranger_says_ends_the_search_for_the_peer() {
 }
 
 #[test]
-fn a_response_counts_once_and_only_whole() {
+fn replayed_or_truncated_auth_response_is_rejected() {
     let mut scene = guarded();
     let first = hmac(algorithm(), SECRET, &challenge(&mut scene));
     assert!(is_let_in(&mut scene, &first));
@@ -102,7 +102,7 @@ fn a_byte_a_second_does_not_keep_a_handshake_open() {
 }
 
 #[test]
-fn who_pings_and_does_not_read_is_left() {
+fn peer_that_pings_without_reading_is_disconnected() {
     let mut ping = BytesMut::new();
     Packet::Ping.encode(VERSION, Features::OURS, VolumeNumber(0), &mut ping);
     let flood = Bytes::from(ping.repeat(4096));
@@ -120,7 +120,7 @@ fn who_pings_and_does_not_read_is_left() {
 }
 
 #[test]
-fn a_flood_of_requests_for_data_is_not_read_on() {
+fn flood_of_data_requests_throttles_the_stream() {
     const MIB: u32 = 1 << 20;
     let mut scene = Scene::begin();
     scene.become_source(&[0]);
@@ -147,7 +147,7 @@ fn flood(scene: &mut Scene, packet: &Packet, batch: u64, most: u64) -> u64 {
 }
 
 #[test]
-fn barriers_behind_a_slow_write_are_not_read_on() {
+fn barrier_flood_behind_a_slow_write_throttles_the_stream() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.holds_back = is_data_write;
@@ -159,7 +159,7 @@ fn barriers_behind_a_slow_write_are_not_read_on() {
 }
 
 #[test]
-fn a_source_that_sends_on_and_never_names_its_resync_is_left() {
+fn source_that_floods_without_a_sync_uuid_is_disconnected() {
     let (sector, block_id, flags) = (Sector(0), BlockId::from_u64(1), DataFlags::SEND_WRITE_ACK);
     let data = Data { sector, block_id, sequence: 1, flags, digest: Bytes::new(), payload: vec![7; 1 << 20].into() };
     let barrier = Packet::Barrier(BarrierId([1, 0, 0, 0]));

@@ -65,7 +65,7 @@ fn an_epoch_has_at_most_max_epoch_size_writes() {
 }
 
 #[test]
-fn zeroed_granules_are_asked_for_whole_and_alone() {
+fn discard_granules_are_requested_whole_as_thin_requests() {
     let mut settings = settings();
     settings.volumes[0].discard_granularity = 64 << 10;
     settings.volumes[0].resync.rate_kib = 1 << 20;
@@ -96,7 +96,7 @@ fn automatic_discard_makes_requests_thin_only_towards_shimai() {
 }
 
 #[test]
-fn a_zeroed_range_is_told_to_who_would_take_that() {
+fn zeroed_range_is_reported_as_deallocated_only_for_thin_requests() {
     for (thin, zeroed) in [(true, true), (true, false), (false, true)] {
         let mut scene = Scene::begin();
         scene.become_source(&[5]);
@@ -111,7 +111,7 @@ fn a_zeroed_range_is_told_to_who_would_take_that() {
 }
 
 #[test]
-fn checksums_are_compared_after_a_crash_only_where_that_is_wanted() {
+fn csums_after_crash_only_limits_checksums_to_crash_resyncs() {
     for (only_after_crash, crashed, compared) in
         [(false, false, true), (true, false, false), (true, true, true), (false, true, true)]
     {
@@ -139,7 +139,7 @@ fn checksums_are_compared_after_a_crash_only_where_that_is_wanted() {
 }
 
 #[test]
-fn reads_are_balanced_by_the_operators_word() {
+fn reads_follow_the_read_balancing_policy() {
     for (policy, expected) in [
         (ReadBalancing::PreferLocal, vec![]),
         (ReadBalancing::PreferRemote, vec![0, 1, 8, 9]),
@@ -196,7 +196,7 @@ fn a_balanced_read_sees_no_old_data() {
 
 /// The peer's replica serves from then on, and the disk's late completion is ignored.
 #[test]
-fn a_disk_that_does_not_answer_is_given_up() {
+fn unresponsive_disk_fails_after_disk_timeout() {
     let mut settings = settings();
     settings.volumes[0].disk_timeout = Duration::from_secs(3);
     let mut scene = Scene::serving(settings);
@@ -217,7 +217,7 @@ fn a_disk_that_does_not_answer_is_given_up() {
 }
 
 #[test]
-fn a_disk_may_take_as_long_as_it_likes_where_nobody_set_a_limit() {
+fn slow_disk_stays_attached_without_disk_timeout() {
     let mut scene = Scene::serving(settings());
     scene.holds_back = is_data_operation;
     scene.write(3, 1);
@@ -228,7 +228,7 @@ fn a_disk_may_take_as_long_as_it_likes_where_nobody_set_a_limit() {
 /// Without a `disk-timeout`, neither the operator nor applications must wait for a hung disk, even one that has already
 /// failed.
 #[test]
-fn a_disk_that_hangs_is_given_up_by_force() {
+fn forced_detach_abandons_a_hung_disk() {
     for has_failed in [false, true] {
         let mut scene = Scene::serving(settings());
         scene.holds_back = is_data_operation;
@@ -256,7 +256,7 @@ fn a_disk_that_hangs_is_given_up_by_force() {
 }
 
 #[test]
-fn a_resync_that_comes_later_is_held_and_the_peer_is_told() {
+fn resync_after_pauses_the_resync_and_notifies_the_peer() {
     let mut scene = Scene::begin();
     scene.become_target(&[3]);
     scene.event(Event::ResyncOrder { volume: 0, held: true });
@@ -307,7 +307,7 @@ impl Scene {
 }
 
 #[test]
-fn what_a_handshake_compares_changes_on_a_living_connection() {
+fn handshake_options_can_change_while_connected() {
     let mut scene = Scene::serving(settings());
     let change = |settings: &mut Settings| {
         settings.peers[0].protocol = ReplicationProtocol::A;
@@ -329,7 +329,7 @@ fn what_a_handshake_compares_changes_on_a_living_connection() {
 }
 
 #[test]
-fn the_peers_new_digest_counts_for_what_it_sends_from_there_on() {
+fn peers_new_integrity_digest_applies_to_its_following_packets() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let protocol = Protocol { integrity_alg: "crc32c".into(), ..scene.heard(protocol_of) };
@@ -349,7 +349,7 @@ fn the_peers_new_digest_counts_for_what_it_sends_from_there_on() {
 }
 
 #[test]
-fn what_cannot_change_now_changes_nothing() {
+fn refused_adjust_changes_no_option() {
     let refusal = |scene: &Scene| scene.refusals.values().last().map(|refusal| refusal.code);
     let mut scene = Scene::serving(settings());
     scene.machine.peers[0].link_mut().expect("it is there").version = 99;
@@ -372,7 +372,7 @@ fn what_cannot_change_now_changes_nothing() {
 
 /// The peer stays StandAlone until its operator adjusts it too, and then connects.
 #[test]
-fn a_node_whose_options_were_changed_goes_on_looking_for_a_peer_that_has_the_old_ones() {
+fn adjusted_node_keeps_reconnecting_to_a_peer_with_old_options() {
     let mut scene = Scene::begin();
     assert_eq!(scene.meet_with(ReplicationProtocol::A), ConnectionState::StandAlone);
     assert!(scene.adjust(|settings| settings.peers[0].protocol = ReplicationProtocol::A));
@@ -384,7 +384,7 @@ fn a_node_whose_options_were_changed_goes_on_looking_for_a_peer_that_has_the_old
 }
 
 #[test]
-fn what_happens_without_data_can_change_on_a_primary() {
+fn on_no_data_accessible_can_change_on_a_primary() {
     let mut scene = Scene::serving(settings());
     assert!(scene.adjust(|settings| settings.suspend_without_data = true));
     scene.order(Command::Detach { volume: 0, force: true });

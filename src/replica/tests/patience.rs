@@ -42,7 +42,7 @@ fn check(scene: &mut Scene, block: u64) {
 }
 
 #[test]
-fn a_served_block_that_is_never_confirmed_holds_a_write_only_so_long() {
+fn unconfirmed_resync_block_delays_a_write_only_until_ko_count() {
     let mut scene = Scene::begin_with(lively());
     scene.become_source(&[1, 2]);
     let request = BlockRequest { sector: BlockIndex(1).sector(), block_id: BlockId::RESYNC, bytes: 4096 };
@@ -51,7 +51,7 @@ fn a_served_block_that_is_never_confirmed_holds_a_write_only_so_long() {
 }
 
 #[test]
-fn a_block_that_is_never_compared_holds_a_write_only_so_long() {
+fn unanswered_verify_request_delays_a_write_only_until_ko_count() {
     let mut scene = Scene::begin_with(lively());
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -63,7 +63,7 @@ fn a_block_that_is_never_compared_holds_a_write_only_so_long() {
 
 /// A Primary whose disk was replaced resyncs from the peer.
 #[test]
-fn a_block_that_never_comes_holds_a_write_only_so_long() {
+fn unanswered_resync_request_delays_a_write_only_until_ko_count() {
     let mut scene = Scene::begin_with(lively());
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -80,7 +80,7 @@ fn a_block_that_never_comes_holds_a_write_only_so_long() {
 
 /// The local disk hangs with a write in flight. The peer has the write, and confirms it once it gets a barrier.
 #[test]
-fn a_peer_is_not_blamed_for_our_disk() {
+fn hung_local_disk_does_not_time_out_a_healthy_peer() {
     for confirms in [true, false] {
         let mut scene = Scene::begin_with(lively());
         scene.shake_hands(&EQUAL);
@@ -99,7 +99,7 @@ fn a_peer_is_not_blamed_for_our_disk() {
 
 /// The node was stalled while the peer's packets waited in the socket.
 #[test]
-fn a_volume_that_the_peer_speaks_of_late_is_compared_in_a_new_handshake() {
+fn volume_announced_after_the_deadline_forces_a_new_handshake() {
     let mut scene = Scene::begin();
     scene.agree_on_terms(&EQUAL);
     let sizes = scene.heard(sizes_of);

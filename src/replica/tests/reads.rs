@@ -21,7 +21,7 @@ fn without_a_manager_too_a_read_shows_no_write_that_a_failover_would_lose() {
 }
 
 #[test]
-fn a_read_that_waits_for_a_write_is_answered_when_that_is_done_anew() {
+fn read_waiting_for_a_write_completes_after_the_write_is_retried() {
     let mut scene = primary(Settings { suspend_without_data: true, ..settings() });
     scene.holds_back = is_data_write;
     let requests = [scene.write(3, 1), scene.read(3, 1)];
@@ -52,7 +52,7 @@ fn a_disk_that_was_kept_after_an_error_is_not_read_where_the_peer_may_have_writt
 }
 
 #[test]
-fn a_read_that_outlives_the_role_is_not_tried_on_a_disk_that_has_been_away() {
+fn read_pending_at_demotion_is_not_retried_on_a_reattached_disk() {
     let mut scene = primary(settings());
     scene.lose_disk();
     let read = scene.read(3, 1);

@@ -26,7 +26,7 @@ fn answers(scene: &Scene) -> Vec<i32> {
 }
 
 #[test]
-fn who_has_agreed_to_the_peers_promotion_gives_up_its_own() {
+fn agreeing_to_the_peers_promotion_fails_the_local_one() {
     let mut scene = connected();
     scene.machine.peers[0].link_mut().expect("connected").resolve = false;
     let id = scene.command(Command::Primary { force: false });
@@ -36,7 +36,7 @@ fn who_has_agreed_to_the_peers_promotion_gives_up_its_own() {
 }
 
 #[test]
-fn who_has_offered_to_be_outdated_is_so_though_the_answer_is_lost() {
+fn node_that_offered_to_outdate_itself_does_so_if_the_reply_is_lost() {
     let mut scene = connected();
     scene.ask_for_promotion();
     scene.command(Command::Disconnect { force: false });
@@ -46,7 +46,7 @@ fn who_has_offered_to_be_outdated_is_so_though_the_answer_is_lost() {
 }
 
 #[test]
-fn a_primary_without_a_disk_does_not_have_the_only_copy_outdated() {
+fn diskless_primary_refuses_to_let_the_only_copy_be_outdated() {
     let mut scene = connected();
     scene.promote();
     scene.lose_disk();
@@ -71,7 +71,7 @@ fn no_generation_begins_before_a_primary_says_that_its_disk_is_gone() {
 }
 
 #[test]
-fn a_primary_that_detaches_does_not_let_its_peer_do_so() {
+fn detaching_primary_refuses_the_peers_detach() {
     let mut scene = connected();
     scene.promote();
     scene.machine.peers[0].link_mut().expect("connected").resolve = false;
@@ -81,7 +81,7 @@ fn a_primary_that_detaches_does_not_let_its_peer_do_so() {
 }
 
 #[test]
-fn a_primary_whose_disk_hangs_in_its_promotion_goes_on_with_the_peers() {
+fn primary_whose_disk_hangs_during_promotion_uses_the_peers_disk() {
     let mut scene = connected();
     scene.holds_back = |_| true;
     scene.command(Command::Primary { force: false });
@@ -92,7 +92,7 @@ fn a_primary_whose_disk_hangs_in_its_promotion_goes_on_with_the_peers() {
 }
 
 #[test]
-fn a_primary_without_good_data_does_not_pretend_to_be_forced() {
+fn primary_force_is_refused_on_a_primary_without_uptodate_data() {
     let mut scene = connected();
     scene.promote();
     scene.lose_disk();

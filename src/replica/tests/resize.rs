@@ -88,7 +88,7 @@ impl Scene {
 }
 
 #[test]
-fn what_cannot_be_resized_is_refused_with_drbds_numbers() {
+fn impossible_resize_is_refused_with_drbds_error_codes() {
     let refused = |scene: &mut Scene, command| {
         let id = scene.command(command);
         scene.code_of(id)
@@ -118,7 +118,7 @@ fn what_cannot_be_resized_is_refused_with_drbds_numbers() {
 
 /// The metadata moves first. Then the peer is asked, grows and replies, and the added space is out of sync.
 #[test]
-fn a_primary_grows_when_its_peer_has_and_is_the_source_of_what_was_added() {
+fn primary_grows_after_its_peer_and_is_source_for_the_added_space() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -149,7 +149,7 @@ fn a_primary_grows_when_its_peer_has_and_is_the_source_of_what_was_added() {
 
 /// The target has finished the resync, but has not reported that yet.
 #[test]
-fn a_source_that_hears_of_another_size_connects_anew() {
+fn source_reconnects_if_the_peer_grows_during_a_resync() {
     let mut scene = Scene::begin();
     scene.become_source(&[3]);
     scene.grow_disk(GROWN);
@@ -172,7 +172,7 @@ fn a_full_sync_that_is_agreed_on_during_another_resync_begins_with_a_handshake()
 }
 
 #[test]
-fn a_full_sync_that_is_agreed_on_while_the_volume_grows_is_named_once() {
+fn full_resync_agreed_during_a_resize_gets_only_one_sync_uuid() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -200,7 +200,7 @@ fn no_room_is_offered_while_the_old_superblock_is_being_blanked() {
 }
 
 #[test]
-fn who_waits_for_what_was_added_connects_anew_if_its_source_steps_down() {
+fn target_of_added_space_reconnects_if_its_source_is_demoted() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let word =
@@ -214,7 +214,7 @@ fn who_waits_for_what_was_added_connects_anew_if_its_source_steps_down() {
 }
 
 #[test]
-fn who_waits_for_what_was_added_connects_anew_if_it_is_promoted() {
+fn target_of_added_space_reconnects_if_it_is_promoted() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.machine.peers[0].link_mut().expect("connected").resolve = false;
@@ -227,7 +227,7 @@ fn who_waits_for_what_was_added_connects_anew_if_it_is_promoted() {
 }
 
 #[test]
-fn who_waits_for_what_was_added_is_not_promoted_on_the_peers_data() {
+fn target_of_added_space_is_not_promoted_on_the_peers_data() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.machine.peers[0].link_mut().expect("connected").resolve = false;
@@ -242,7 +242,7 @@ fn who_waits_for_what_was_added_is_not_promoted_on_the_peers_data() {
 
 /// Aborting the resync releases the peer's writes, but they still wait for the superblock with PRIMARY_IND.
 #[test]
-fn a_source_that_loses_its_disk_before_the_resync_begins_writes_only_under_a_log_that_counts() {
+fn writes_of_a_source_that_lost_its_disk_wait_for_primary_ind() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let word = StateWord::default().with_role(Role::Primary.number()).with_conn(ConnectionState::Connected.number());
@@ -259,7 +259,7 @@ fn a_source_that_loses_its_disk_before_the_resync_begins_writes_only_under_a_log
 }
 
 #[test]
-fn room_that_comes_during_a_handshake_is_not_taken() {
+fn capacity_gained_during_a_handshake_is_not_used() {
     let mut scene = Scene::begin();
     scene.grow_disk(GROWN);
     scene.holds_back = is_superblock;
@@ -275,7 +275,7 @@ fn room_that_comes_during_a_handshake_is_not_taken() {
 
 /// The peer has no record of what was written since its disk fell behind.
 #[test]
-fn a_disk_that_is_behind_does_not_become_current_by_what_was_added() {
+fn resync_of_added_space_does_not_make_an_inconsistent_peer_uptodate() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -290,7 +290,7 @@ fn a_disk_that_is_behind_does_not_become_current_by_what_was_added() {
 
 /// The peer is Primary and requests the resize. The node reports its size once durable, then waits for the resync UUID.
 #[test]
-fn a_secondary_that_is_asked_grows_and_is_the_target_of_what_was_added() {
+fn secondary_grows_on_request_and_is_target_for_the_added_space() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let primary = StateWord::default()
@@ -314,7 +314,7 @@ fn a_secondary_that_is_asked_grows_and_is_the_target_of_what_was_added() {
 
 /// Otherwise the operator would wait for a reply that never comes.
 #[test]
-fn a_peer_whose_disk_goes_ends_the_resize_that_asked_it() {
+fn resize_fails_if_the_peer_loses_its_disk() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -328,7 +328,7 @@ fn a_peer_whose_disk_goes_ends_the_resize_that_asked_it() {
 
 /// The node reports a size only once a crash cannot revert it.
 #[test]
-fn a_size_that_is_not_durable_is_not_told() {
+fn new_size_is_sent_only_once_durable() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.grow_disk(GROWN);
@@ -349,7 +349,7 @@ fn a_size_that_is_not_durable_is_not_told() {
 }
 
 #[test]
-fn what_is_assumed_clean_is_neither_marked_nor_resynced() {
+fn assume_clean_neither_marks_nor_resyncs_the_added_space() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -377,7 +377,7 @@ fn a_peer_without_room_is_named() {
 }
 
 #[test]
-fn a_connection_that_goes_while_the_peer_is_asked_ends_the_wait() {
+fn resize_fails_if_the_connection_is_lost_before_the_reply() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -392,7 +392,7 @@ fn a_connection_that_goes_while_the_peer_is_asked_ends_the_wait() {
 
 /// A Primary shrinks before it notifies the peer, so that no write is sent beyond the peer's new end.
 #[test]
-fn a_volume_shrinks_when_it_is_told_to_and_refuses_what_lies_behind_its_end() {
+fn volume_shrinks_on_request_and_refuses_io_beyond_its_end() {
     let smaller = old_size() / 2 / BLOCK_SECTORS * BLOCK_SECTORS;
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
@@ -558,7 +558,7 @@ fn a_disk_that_fails_at_any_step_of_a_move_can_be_attached() {
 }
 
 #[test]
-fn a_move_copies_anew_what_a_failed_flush_may_have_lost() {
+fn metadata_move_restarts_its_copy_after_a_failed_flush() {
     let mut settings = settings();
     settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
     let mut scene = Scene::begin_with(settings);
@@ -580,7 +580,7 @@ fn a_move_copies_anew_what_a_failed_flush_may_have_lost() {
 }
 
 #[test]
-fn a_verify_does_not_go_on_in_a_volume_that_has_shrunk() {
+fn shrinking_a_volume_aborts_its_verify() {
     let mut settings = settings();
     settings.peers[0].verify_alg = "crc32c".into();
     let mut scene = Scene::begin_with(settings);
@@ -610,7 +610,7 @@ fn a_verify_that_is_agreed_on_as_the_volume_grows_is_not_left_waiting() {
 
 /// The state is Connected while the size is written, and again while the resync UUID is written.
 #[test]
-fn a_verify_is_refused_until_the_resync_of_what_was_added_has_begun() {
+fn verify_is_refused_while_the_resync_of_added_space_is_pending() {
     let mut settings = settings();
     settings.peers[0].verify_alg = "crc32c".into();
     let mut scene = Scene::begin_with(settings);
@@ -633,7 +633,7 @@ fn a_verify_is_refused_until_the_resync_of_what_was_added_has_begun() {
 }
 
 #[test]
-fn a_primary_whose_shrinking_was_not_heard_grows_again() {
+fn primary_grows_again_if_the_peer_missed_its_shrink() {
     for was_heard in [false, true] {
         let mut scene = Scene::begin();
         scene.shake_hands(&EQUAL);
@@ -653,7 +653,7 @@ fn a_primary_whose_shrinking_was_not_heard_grows_again() {
 }
 
 #[test]
-fn a_secondary_that_has_asked_to_shrink_does_as_its_peer_unless_it_was_primary_since() {
+fn secondary_with_unanswered_shrink_follows_peer_unless_promoted_since() {
     use ConnectionState::{Connected, StandAlone, WfReportParams};
     for (was_heard, was_primary, expected) in [
         (false, false, (old_size(), WfReportParams)),

@@ -65,7 +65,7 @@ fn blocks_with_equal_checksums_stay_marked_until_they_are_durable() {
 /// The target's final P_STATE and its last acknowledgement arrive on different streams. A ping sent earlier proves
 /// nothing about them.
 #[test]
-fn a_target_that_is_done_is_heard_out() {
+fn source_waits_for_the_last_acks_of_a_finished_target() {
     for acknowledged in [true, false] {
         let mut scene = Scene::begin();
         scene.become_source(&[1, 2]);
@@ -95,7 +95,7 @@ fn a_target_that_is_done_is_heard_out() {
 
 /// The target requests a block again because the first reply was older than a write to it.
 #[test]
-fn a_block_that_was_refused_and_taken_later_has_not_failed() {
+fn resync_succeeds_if_a_refused_block_is_accepted_later() {
     let mut scene = Scene::begin();
     scene.become_source(&[5]);
     scene.say(Stream::Data, &request(5));
@@ -108,7 +108,7 @@ fn a_block_that_was_refused_and_taken_later_has_not_failed() {
 }
 
 #[test]
-fn a_pace_that_an_operator_changes_is_told_to_the_peer_and_counts() {
+fn adjusted_resync_rate_is_sent_to_the_peer_and_applied_at_once() {
     let mut scene = Scene::begin();
     let told = |rate_kib| SyncParam { resync_rate: rate_kib, ..SyncParam::default() };
     let adjust = |scene: &mut Scene, rate_kib| {
@@ -134,7 +134,7 @@ fn a_pace_that_an_operator_changes_is_told_to_the_peer_and_counts() {
 }
 
 #[test]
-fn late_words_to_a_target_whose_disk_went_are_overlooked() {
+fn target_that_lost_its_disk_ignores_late_resync_packets() {
     for is_back in [false, true] {
         for merged in [false, true] {
             let mut scene = Scene::begin();
@@ -178,7 +178,7 @@ fn a_range_that_was_cancelled_is_asked_for_again_and_no_other() {
 
 /// The target loses its disk during a resync, and reattaches it before its last acknowledgement arrives.
 #[test]
-fn a_source_does_not_begin_again_before_the_echoes_are_over() {
+fn source_restarts_a_resync_only_after_old_acks_are_drained() {
     let mut scene = Scene::begin();
     scene.become_source(&[5]);
     scene.say(Stream::Data, &request(5));
@@ -199,7 +199,7 @@ fn a_source_does_not_begin_again_before_the_echoes_are_over() {
 
 /// The local disk is lost during a resync, and reattached before the last reply arrives.
 #[test]
-fn a_target_does_not_ask_again_before_the_echoes_are_over() {
+fn target_requests_again_only_after_old_replies_are_drained() {
     let mut scene = Scene::begin();
     scene.become_target(&[3]);
     scene.say(Stream::Data, &Packet::SyncUuid(NAME));
@@ -226,7 +226,7 @@ fn a_target_does_not_ask_again_before_the_echoes_are_over() {
 
 /// The target sees application writes and paces itself, but only the source sees application reads.
 #[test]
-fn a_source_whose_disk_is_read_lets_applications_pass() {
+fn source_throttles_the_resync_while_applications_read() {
     let served =
         |scene: &Scene| scene.heard_all(|packet| matches!(packet, Packet::ResyncDataReply(_)).then_some(())).len();
     for (min_rate_kib, reads, at_once) in [(250, true, 1), (250, false, 6), (0, true, 6), (4_000_000, true, 6)] {
@@ -261,7 +261,7 @@ fn a_source_whose_disk_is_read_lets_applications_pass() {
 /// A crashed Primary is source for what it may have written, and is promoted while the resync UUID is being written. At
 /// the end, the target adopts the last generation that it received.
 #[test]
-fn a_target_hears_of_a_new_generation_before_the_resync_has_a_name() {
+fn new_generation_is_sent_to_the_target_before_the_sync_uuid() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -302,7 +302,7 @@ fn a_target_that_asks_to_detach_does_not_end_its_resync() {
 
 /// The write may have failed on the source's disk before this resync.
 #[test]
-fn a_block_that_a_write_is_on_its_way_to_is_not_compared_by_checksum() {
+fn block_with_a_pending_peer_write_is_not_compared_by_checksum() {
     let mut sender = Scene::begin();
     sender.shake_hands(&EQUAL);
     sender.promote();
@@ -323,7 +323,7 @@ fn a_block_that_a_write_is_on_its_way_to_is_not_compared_by_checksum() {
 }
 
 #[test]
-fn a_target_that_is_resumed_while_it_is_being_promoted_asks() {
+fn target_resumed_during_its_promotion_sends_requests() {
     let mut scene = Scene::begin();
     scene.become_target(&[3]);
     scene.order(Command::PauseSync { volume: 0 });
@@ -338,7 +338,7 @@ fn a_target_that_is_resumed_while_it_is_being_promoted_asks() {
 }
 
 #[test]
-fn a_full_sync_is_named_once_though_the_peer_asks_for_something_else_meanwhile() {
+fn full_resync_gets_one_sync_uuid_despite_other_peer_requests() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.holds_back = |operation| matches!(operation, DiskOperation::Write { fua: true, .. });
@@ -353,7 +353,7 @@ fn a_full_sync_is_named_once_though_the_peer_asks_for_something_else_meanwhile()
 }
 
 #[test]
-fn a_full_sync_that_its_target_has_not_noted_is_made_up_for() {
+fn full_resync_that_the_target_did_not_record_restarts_on_reconnect() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.command(Command::InvalidateRemote { volume: 0 });
@@ -379,7 +379,7 @@ fn a_write_waits_for_the_generation_of_a_target_that_was_done_when_its_source_fa
 }
 
 #[test]
-fn a_word_of_the_source_that_overtakes_its_answer_begins_no_comparison() {
+fn source_state_that_overtakes_the_invalidate_reply_counts_as_agreement() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let id = scene.command(Command::Invalidate { volume: 0 });
@@ -388,7 +388,7 @@ fn a_word_of_the_source_that_overtakes_its_answer_begins_no_comparison() {
 }
 
 #[test]
-fn a_target_that_is_lost_before_it_has_heard_costs_one_generation_and_not_two() {
+fn target_lost_before_it_got_the_sync_uuid_costs_only_one_generation() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();

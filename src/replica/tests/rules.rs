@@ -31,7 +31,7 @@ fn a_peer_that_leaves_and_outdates_itself_leaves_a_new_generation_at_once() {
 /// Each node must decide from the count that it sent, or their results conflict. With one change against two the
 /// Primary loses, and then no resync starts.
 #[test]
-fn a_split_brain_is_judged_by_the_changes_that_were_told() {
+fn split_brain_is_decided_by_the_change_counts_that_were_sent() {
     let mut settings = settings();
     settings.peers[0].after_split_brain =
         [AfterSplitBrain::DiscardLeastChanges, AfterSplitBrain::Consensus, AfterSplitBrain::Disconnect];
@@ -52,7 +52,7 @@ fn a_split_brain_is_judged_by_the_changes_that_were_told() {
 /// Two Primaries connect, and the peer has changed more. The local one is demoted. The policy for one Primary would
 /// resolve nothing, so it sets discard-my-data for the next handshake. Another promotion clears that.
 #[test]
-fn of_two_primaries_the_one_that_loses_gives_up_its_data_at_the_next_handshake() {
+fn losing_primary_of_two_is_demoted_and_sets_discard_my_data() {
     let mut settings = with(&[Handler::InitialSplitBrain, Handler::PriLostAfterSb, Handler::SplitBrain]);
     settings.peers[0].after_split_brain =
         [AfterSplitBrain::DiscardLeastChanges, AfterSplitBrain::Disconnect, AfterSplitBrain::CallPriLost];
@@ -127,7 +127,7 @@ fn an_invalidated_disk_is_synced_whole_after_a_power_loss_too() {
 
 /// During `down` a Primary demotes itself. The reply to that internal demotion must not count as the reply to `down`.
 #[test]
-fn a_primary_that_goes_down_says_so_when_its_disk_is_closed() {
+fn down_on_a_primary_replies_only_after_its_disk_is_closed() {
     let mut scene = Scene::begin();
     scene.promote();
     scene.write(3, 1);
@@ -149,7 +149,7 @@ fn a_primary_that_goes_down_says_so_when_its_disk_is_closed() {
 
 /// A client may open a Primary at any time, even while it waits to be demoted.
 #[test]
-fn a_resource_that_somebody_opens_on_its_way_down_stays_up() {
+fn down_is_refused_if_a_client_opens_the_volume_meanwhile() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -175,7 +175,7 @@ fn a_resource_that_somebody_opens_on_its_way_down_stays_up() {
 /// A demotion's metadata write is so slow that the node detaches, becomes Primary on the peer's disk, and is demoted
 /// again. Both demotions get a reply.
 #[test]
-fn a_demotion_that_a_slow_disk_keeps_is_answered_although_another_one_follows() {
+fn demotion_delayed_by_a_slow_disk_gets_a_reply_despite_a_second_one() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -194,7 +194,7 @@ fn a_demotion_that_a_slow_disk_keeps_is_answered_although_another_one_follows() 
 
 /// A split brain is resolved against a Primary that is in use (`rr-conflict`).
 #[test]
-fn a_primary_does_not_take_the_peers_data_unless_it_is_told_to() {
+fn primary_becomes_sync_target_only_with_rr_conflict_violently() {
     use ConnectionState::{StandAlone, WfBitMapT, WfConnection};
     for (policy, expected, handler) in [
         (RoleConflict::Disconnect, StandAlone, None),
@@ -217,7 +217,7 @@ fn a_primary_does_not_take_the_peers_data_unless_it_is_told_to() {
 /// A diskless Primary has read from this disk. If it returns, it must be able to see that another node has been
 /// Primary.
 #[test]
-fn who_becomes_primary_after_one_without_a_disk_begins_a_generation() {
+fn promotion_after_a_diskless_primary_changes_the_generation() {
     let mut scene = Scene::begin();
     scene.open_streams(&EQUAL);
     let word = StateWord::default()
@@ -237,7 +237,7 @@ fn who_becomes_primary_after_one_without_a_disk_begins_a_generation() {
 /// A peer that started a generation for this node's lost disk looks the same as one that was Primary and wrote
 /// meanwhile.
 #[test]
-fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
+fn diskless_primary_refuses_a_peer_with_an_unknown_generation() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -251,7 +251,7 @@ fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
 }
 
 #[test]
-fn a_target_whose_disk_failed_before_it_said_so_does_not_take_that_disk_back() {
+fn primary_target_refuses_its_disk_if_inconsistent_was_not_recorded() {
     let mut scene = Scene::begin();
     let as_good = scene.stable.clone();
     scene.become_target(&[3]);
@@ -282,7 +282,7 @@ fn offered_an_old_disk() -> Scene {
 }
 
 #[test]
-fn an_old_disk_that_comes_with_ours_is_none_until_they_are_compared() {
+fn old_peer_disk_attached_concurrently_stays_diskless_until_compared() {
     let mut scene = offered_an_old_disk();
     scene.attach();
     scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Diskless);
@@ -294,7 +294,7 @@ fn an_old_disk_that_comes_with_ours_is_none_until_they_are_compared() {
 
 /// The local attach forgets the peer's generations, in order to compare those in its reply.
 #[test]
-fn a_peer_of_another_generation_stays_old_by_a_word_that_crosses_our_attach() {
+fn old_peer_stays_outdated_when_its_state_crosses_a_local_attach() {
     let mut scene = offered_an_old_disk();
     scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Diskless);
     assert_eq!(scene.state().pdsk, DiskState::Outdated);
@@ -321,7 +321,7 @@ fn an_older_peer_is_not_served_from_if_our_disk_fails_in_the_handshake() {
 }
 
 #[test]
-fn no_policy_lets_a_disk_that_a_primary_attaches_win_over_the_one_it_runs_on() {
+fn no_policy_prefers_a_primarys_attaching_disk_over_the_one_in_use() {
     let mut settings = settings();
     settings.peers[0].after_split_brain[1] = AfterSplitBrain::DiscardSecondary;
     let mut scene = Scene::begin_with(settings);

@@ -61,7 +61,7 @@ impl Scene {
 }
 
 #[test]
-fn the_source_hears_nothing_before_all_is_durable() {
+fn bitmap_is_sent_only_after_the_snapshot_is_durable() {
     let mut scene = Scene::begin();
     scene.write_alone();
     let ours = scene.block_on_disk(1);
@@ -86,7 +86,7 @@ fn the_source_hears_nothing_before_all_is_durable() {
 
 /// Otherwise the policies would count the peer's changes as local ones, and discard the wrong side.
 #[test]
-fn a_decision_that_was_cut_off_is_made_again_with_the_same_numbers() {
+fn interrupted_split_brain_decision_is_repeated_with_the_same_counts() {
     let changed = |packet: &Packet| if let Packet::Uuids(uuids) = packet { Some(uuids.dirty_bits) } else { None };
     let mut scene = Scene::begin();
     scene.holds_stores = true;
@@ -98,7 +98,7 @@ fn a_decision_that_was_cut_off_is_made_again_with_the_same_numbers() {
 }
 
 #[test]
-fn what_was_not_lost_is_not_kept() {
+fn no_snapshot_is_made_without_discarded_writes_or_with_undo_off() {
     let mut scene = Scene::begin();
     scene.become_target(&[3]);
     assert!(scene.stored.is_empty(), "a target that only missed something loses nothing");
@@ -131,7 +131,7 @@ fn without_room_nothing_is_discarded() {
 }
 
 #[test]
-fn a_connection_that_ends_meanwhile_leaves_nothing_behind() {
+fn unfinished_snapshot_is_deleted_on_disconnect_or_detach() {
     let mut scene = Scene::begin();
     scene.holds_stores = true;
     scene.lose(false);
@@ -192,7 +192,7 @@ fn a_block_that_is_overwritten_while_the_image_is_read_is_read_as_it_was() {
 }
 
 #[test]
-fn a_snapshot_is_found_again_and_a_disk_that_was_elsewhere_is_noticed() {
+fn snapshot_survives_a_restart_unless_the_disk_was_used_elsewhere() {
     for elsewhere in [false, true] {
         let mut scene = Scene::begin();
         scene.lose(false);
@@ -228,7 +228,7 @@ fn a_snapshot_is_found_again_and_a_disk_that_was_elsewhere_is_noticed() {
 }
 
 #[test]
-fn a_refusal_of_a_split_brain_remembers_what_the_peer_said() {
+fn unresolved_split_brain_keeps_the_peers_generations() {
     let mut scene = Scene::begin();
     scene.write_alone();
     scene.shake_hands(&RIVAL);
@@ -251,7 +251,7 @@ fn invalidated() -> Scene {
 }
 
 #[test]
-fn of_an_invalidated_disk_only_what_differs_is_kept() {
+fn snapshot_of_an_invalidated_disk_saves_only_differing_blocks() {
     let mut scene = invalidated();
     scene.meet(&NEWER, false, false);
     assert_eq!(scene.kept_blocks(), [1, 2], "and not the whole disk");
@@ -283,7 +283,7 @@ fn of_an_invalidated_disk_only_what_differs_is_kept() {
 }
 
 #[test]
-fn who_has_invalidated_a_disk_gets_the_peers_data_also_without_room_for_a_copy() {
+fn invalidated_disk_resyncs_even_without_space_for_a_snapshot() {
     for restarts in [false, true] {
         let mut scene = invalidated();
         if restarts {
@@ -298,7 +298,7 @@ fn who_has_invalidated_a_disk_gets_the_peers_data_also_without_room_for_a_copy()
 
 /// Going StandAlone would need an operator, and under a manager there is none.
 #[test]
-fn a_disk_that_cannot_be_read_for_a_snapshot_goes_under_a_manager() {
+fn snapshot_read_error_detaches_the_disk_under_a_manager() {
     for is_managed in [false, true] {
         let mut scene = Scene::begin();
         scene.write_alone();
@@ -315,7 +315,7 @@ fn a_disk_that_cannot_be_read_for_a_snapshot_goes_under_a_manager() {
 }
 
 #[test]
-fn a_flush_that_fails_for_a_snapshot_that_is_given_up_is_an_error_of_the_disk() {
+fn failed_flush_of_an_abandoned_snapshot_still_fails_the_disk() {
     let mut scene = Scene::begin();
     scene.write_alone();
     scene.holds_back = is_data_flush;

@@ -44,7 +44,7 @@ fn current(scene: &Scene) -> u64 {
 }
 
 #[test]
-fn nothing_is_answered_after_the_lease_and_everything_after_its_renewal() {
+fn replies_wait_after_lease_expiry_and_resume_on_renewal() {
     let mut scene = primary();
     let early = scene.write(3, 1);
     scene.acknowledge();
@@ -100,7 +100,7 @@ fn a_read_that_may_have_seen_a_write_is_answered_after_it() {
 }
 
 #[test]
-fn a_lost_copy_stops_counting_before_anything_is_answered_without_it() {
+fn lost_peer_leaves_the_in_sync_set_before_any_reply_without_it() {
     let mut scene = primary();
     let write = scene.write(3, 1);
     lose(&mut scene);
@@ -128,7 +128,7 @@ fn a_promotion_that_loses_its_peer_begins_no_generation_by_itself() {
 
 /// The peer restarted so quickly that the cluster removes it from the in-sync set while it is connected.
 #[test]
-fn a_peer_that_is_there_when_the_data_goes_on_is_compared_anew() {
+fn connected_peer_is_disconnected_when_the_generation_advances() {
     let mut scene = primary();
     scene.event(Event::Advance(vec![NEXT]));
     assert_eq!(current(&scene), NEXT.masked());
@@ -139,7 +139,7 @@ fn a_peer_that_is_there_when_the_data_goes_on_is_compared_anew() {
 }
 
 #[test]
-fn a_peer_whose_disk_fails_stops_counting_although_it_is_connected() {
+fn connected_peer_with_a_failed_disk_leaves_the_in_sync_set() {
     let mut scene = primary();
     scene.say_state(ConnectionState::Connected, DiskState::Failed, DiskState::UpToDate);
     let write = scene.write(3, 1);
@@ -155,7 +155,7 @@ fn a_peer_whose_disk_fails_stops_counting_although_it_is_connected() {
 }
 
 #[test]
-fn a_disk_of_ours_that_fails_stops_counting_before_anything_is_answered() {
+fn failed_local_disk_leaves_the_in_sync_set_before_any_reply() {
     let mut scene = primary();
     scene.lose_disk();
     assert_eq!(scene.lost, [LostCopy::Own]);
@@ -168,7 +168,7 @@ fn a_disk_of_ours_that_fails_stops_counting_before_anything_is_answered() {
 }
 
 #[test]
-fn a_peer_comes_back_when_it_is_settled_whether_it_counts() {
+fn lost_peer_reconnects_only_after_leaving_the_in_sync_set() {
     let mut scene = primary();
     scene.say_state(ConnectionState::Connected, DiskState::Failed, DiskState::UpToDate);
     lose(&mut scene);
@@ -196,7 +196,7 @@ fn blocks_sent(scene: &Scene) -> Vec<u64> {
 }
 
 #[test]
-fn a_peer_that_is_back_before_the_record_goes_on_gets_what_it_has_not_confirmed() {
+fn peer_that_returns_before_its_removal_gets_the_unconfirmed_writes() {
     let (mut scene, [write, flush]) = lose_with_unconfirmed_writes();
     scene.shake_hands(&EQUAL);
     assert_eq!((blocks_sent(&scene), scene.lost.len()), (vec![3, 5], 0));
@@ -211,7 +211,7 @@ fn a_peer_that_is_back_before_the_record_goes_on_gets_what_it_has_not_confirmed(
 }
 
 #[test]
-fn a_peer_that_is_back_as_another_start_or_with_other_data_waits_for_the_record() {
+fn restarted_or_changed_peer_waits_for_its_removal_from_the_set() {
     for (counter, theirs) in [(2, EQUAL), (1, NEWER)] {
         let (mut scene, [write, _]) = lose_with_unconfirmed_writes();
         scene.peer_start.counter = counter;
@@ -226,7 +226,7 @@ fn a_peer_that_is_back_as_another_start_or_with_other_data_waits_for_the_record(
 
 /// The peer's removal (`Drop`) was committed anyway, and this node has not applied it when its own disk fails.
 #[test]
-fn a_disk_that_may_be_the_last_that_counts_is_not_compared() {
+fn disk_that_may_be_the_last_in_sync_is_not_compared() {
     let mut scene = primary();
     scene.cut();
     scene.shake_hands(&EQUAL);
@@ -240,7 +240,7 @@ fn a_disk_that_may_be_the_last_that_counts_is_not_compared() {
 /// If this node crashed between the two retransmissions, the peer would be promoted without the second, acknowledged
 /// write.
 #[test]
-fn an_answered_write_is_not_overwritten_by_an_older_one_that_is_sent_again() {
+fn overlapping_acknowledged_writes_are_marked_instead_of_resent() {
     let mut scene = primary();
     for blocks in [2, 1] {
         scene.write(3, blocks);
@@ -251,7 +251,7 @@ fn an_answered_write_is_not_overwritten_by_an_older_one_that_is_sent_again() {
 }
 
 #[test]
-fn a_successor_begins_under_the_generation_that_the_record_gives_it() {
+fn successor_uses_the_generation_from_the_cluster_log() {
     let mut scene = Scene::begin_with(managed());
     scene.shake_hands(&EQUAL);
     lose(&mut scene);
@@ -265,7 +265,7 @@ fn a_successor_begins_under_the_generation_that_the_record_gives_it() {
 }
 
 #[test]
-fn a_node_that_is_alone_goes_by_the_record() {
+fn disconnected_secondary_takes_its_disk_state_from_the_in_sync_set() {
     for (counts, expected) in [(true, DiskState::UpToDate), (false, DiskState::Outdated)] {
         let mut scene = Scene::begin_with(managed());
         scene.shake_hands(&EQUAL);
@@ -278,7 +278,7 @@ fn a_node_that_is_alone_goes_by_the_record() {
 }
 
 #[test]
-fn a_disk_is_not_current_before_the_record_says_so() {
+fn disk_stays_consistent_until_the_manager_reports_it_in_sync() {
     let mut scene = Scene::begin_with(Settings { is_managed: true, ..settings() });
     assert_eq!(scene.state().disk, DiskState::Consistent);
     scene.event(Event::Standing(true));
@@ -286,7 +286,7 @@ fn a_disk_is_not_current_before_the_record_says_so() {
 }
 
 #[test]
-fn after_the_tenure_all_fails_and_no_generation_begins() {
+fn end_of_tenure_fails_all_requests_and_starts_no_generation() {
     let mut scene = primary();
     let written = scene.write(3, 1);
     lose(&mut scene);
@@ -321,7 +321,7 @@ fn a_tenure_that_ends_with_the_peer_connected_begins_no_generation_either() {
 }
 
 #[test]
-fn a_planned_move_waits_for_what_is_under_way_and_not_for_clients_to_leave() {
+fn planned_move_waits_for_io_in_flight_but_not_for_clients() {
     let mut scene = primary();
     scene.event(Event::Openers { volume: 0, openers: 1 });
     let asked = scene.command(Command::Secondary);
@@ -366,7 +366,7 @@ fn a_planned_move_keeps_the_connection() {
 }
 
 #[test]
-fn nobody_is_looked_for_before_it_is_known_who_that_is() {
+fn handshake_waits_for_the_managers_peer_data() {
     let mut scene = Scene::begin_with(managed());
     scene.order(Command::Connect { discard_my_data: false, without_undo: false });
     let has_begun = |scene: &Scene| scene.said.iter().any(|packet| matches!(packet, Packet::ConnectionFeatures(_)));
@@ -377,7 +377,7 @@ fn nobody_is_looked_for_before_it_is_known_who_that_is() {
 
 /// A Primary that can reach only its peer learns from it that its grant is superseded.
 #[test]
-fn a_peer_that_follows_a_later_grant_ends_the_connection_and_says_why() {
+fn peer_with_a_later_grant_ends_the_connection_and_notifies_the_manager() {
     let mut scene = primary();
     let write = scene.write(3, 1);
     scene.say(Stream::Data, &Packet::Introduction(introduction("bob", None, 1)));
@@ -388,7 +388,7 @@ fn a_peer_that_follows_a_later_grant_ends_the_connection_and_says_why() {
 }
 
 #[test]
-fn the_peer_hears_of_a_new_grant_on_the_connection_that_is_there() {
+fn changed_grant_is_sent_on_the_existing_connection() {
     let mut scene = primary();
     scene.said.clear();
     scene.event(Event::Acquainted(vec![acquaintance(Some(1), 1)]));
@@ -398,7 +398,7 @@ fn the_peer_hears_of_a_new_grant_on_the_connection_that_is_there() {
 }
 
 #[test]
-fn no_operator_lets_replies_leave_that_a_counted_copy_lacks() {
+fn resume_io_is_refused_while_an_in_sync_peer_lacks_writes() {
     let mut scene = primary();
     let write = scene.write(3, 1);
     lose(&mut scene);
@@ -407,7 +407,7 @@ fn no_operator_lets_replies_leave_that_a_counted_copy_lacks() {
 }
 
 #[test]
-fn a_copy_that_counts_is_not_overwritten_by_a_secondary() {
+fn in_sync_replica_is_not_overwritten_by_a_secondary() {
     for precedence in [Precedence::Generations, Precedence::Own, Precedence::NextHolder] {
         let mut scene = Scene::begin_with(managed());
         scene.greet(&NEWER);
@@ -419,7 +419,7 @@ fn a_copy_that_counts_is_not_overwritten_by_a_secondary() {
 
 /// The peer's log lags: it does not know that it is in the in-sync set, and may be granted the volume at any moment.
 #[test]
-fn a_secondary_is_no_source_for_a_copy_that_counts() {
+fn secondary_is_no_source_for_an_in_sync_peer() {
     use Precedence::{Generations, NextHolder, Own, Theirs};
     for precedence in [Generations, Own, Theirs, NextHolder] {
         let mut scene = Scene::begin_with(managed());
@@ -432,7 +432,7 @@ fn a_secondary_is_no_source_for_a_copy_that_counts() {
 }
 
 #[test]
-fn a_secondary_is_no_source_for_a_copy_that_counts_and_appears_without_negotiating() {
+fn secondary_is_no_source_for_an_in_sync_disk_that_skips_negotiating() {
     let mut scene = Scene::begin_with(managed());
     scene.open_streams(&EQUAL);
     scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
@@ -455,7 +455,7 @@ fn no_policy_solves_a_split_brain_under_a_manager() {
 }
 
 #[test]
-fn a_copy_that_is_lost_just_before_it_comes_to_count_is_told_of() {
+fn peer_lost_just_before_joining_the_in_sync_set_is_reported() {
     let mut scene = primary();
     permit(&mut scene, true, false);
     lose(&mut scene);
@@ -466,7 +466,7 @@ fn a_copy_that_is_lost_just_before_it_comes_to_count_is_told_of() {
 }
 
 #[test]
-fn a_disk_of_ours_that_is_lost_just_before_it_comes_to_count_is_told_of() {
+fn local_disk_lost_just_before_joining_the_in_sync_set_is_reported() {
     let mut scene = primary();
     permit(&mut scene, false, true);
     scene.lose_disk();
@@ -477,7 +477,7 @@ fn a_disk_of_ours_that_is_lost_just_before_it_comes_to_count_is_told_of() {
 
 /// The peer's new disk state comes on the other stream, later or never, and the peer could be promoted meanwhile.
 #[test]
-fn a_write_that_a_counted_peer_refuses_waits_until_that_does_not_count() {
+fn write_refused_by_an_in_sync_peer_waits_for_its_removal() {
     let mut scene = primary();
     let write = scene.write(3, 1);
     let Data { sector, block_id, sequence, .. } = scene.heard(data_of);
@@ -513,7 +513,7 @@ fn a_write_that_reaches_the_disk_after_the_tenure_is_compared_later() {
 }
 
 #[test]
-fn a_copy_is_no_target_while_it_is_being_struck_off() {
+fn peer_is_no_resync_target_while_leaving_the_in_sync_set() {
     let mut scene = primary();
     scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::UpToDate);
     scene.say_uuids(&EQUAL);
@@ -522,7 +522,7 @@ fn a_copy_is_no_target_while_it_is_being_struck_off() {
 }
 
 #[test]
-fn a_disk_that_fails_a_write_goes_and_is_not_made_inconsistent() {
+fn managed_disk_is_detached_on_a_write_error_despite_pass_on() {
     let mut scene = primary();
     scene.machine.volumes[0].settings.on_io_error = crate::replica::settings::OnIoError::PassOn;
     scene.holds_back = is_data_write;
@@ -532,7 +532,7 @@ fn a_disk_that_fails_a_write_goes_and_is_not_made_inconsistent() {
 }
 
 #[test]
-fn a_generation_that_the_record_has_not_named_tells_where_it_comes_from() {
+fn interim_generation_identifies_its_parent() {
     let mut scene = primary();
     permit(&mut scene, true, false);
     lose(&mut scene);
@@ -541,7 +541,7 @@ fn a_generation_that_the_record_has_not_named_tells_where_it_comes_from() {
 }
 
 #[test]
-fn a_read_that_a_disk_ends_after_it_has_failed_is_asked_of_the_peer() {
+fn read_completed_by_a_failed_disk_is_retried_on_the_peer() {
     let mut scene = primary();
     scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
     let read = scene.read(3, 1);
@@ -577,7 +577,7 @@ fn a_read_that_may_have_seen_a_write_fails_with_it() {
 
 /// The Primary lost its disk only briefly, and the cluster continued with that disk.
 #[test]
-fn a_secondarys_interim_generation_yields_unless_it_alone_counts() {
+fn secondarys_interim_generation_yields_unless_only_it_is_in_sync() {
     for (precedence, yields) in [(Precedence::Generations, true), (Precedence::Own, false)] {
         let mut scene = Scene::begin_with(managed());
         scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(None, 0) }]));
@@ -590,7 +590,7 @@ fn a_secondarys_interim_generation_yields_unless_it_alone_counts() {
 }
 
 #[test]
-fn a_disk_that_does_not_count_comes_back_outdated_though_nothing_is_compared() {
+fn disk_outside_the_in_sync_set_attaches_outdated_without_comparison() {
     let mut scene = Scene::begin_with(managed());
     scene.shake_hands(&EQUAL);
     scene.lose_disk();
@@ -602,7 +602,7 @@ fn a_disk_that_does_not_count_comes_back_outdated_though_nothing_is_compared() {
 }
 
 #[test]
-fn a_hole_is_told_of_only_where_a_read_would_be_answered() {
+fn hole_is_reported_only_where_a_read_would_be_served() {
     let mut scene = primary();
     let stamp = scene.machine.disk_stamp(scene.now, 0).expect("the disk is good");
     let shows = |scene: &Scene, block| {
@@ -624,7 +624,7 @@ fn a_hole_is_told_of_only_where_a_read_would_be_answered() {
 
 /// The peer has not learned yet that its tenure is over. No operator would reconnect the two nodes.
 #[test]
-fn a_peer_that_is_still_primary_is_looked_for_again() {
+fn managed_node_retries_connecting_to_a_peer_that_is_still_primary() {
     let mut scene = primary();
     let (conn, disk) = (ConnectionState::Connected.number(), DiskState::UpToDate.number());
     let word = StateWord::default().with_role(Role::Primary.number()).with_conn(conn).with_disk(disk).with_pdsk(disk);
@@ -634,7 +634,7 @@ fn a_peer_that_is_still_primary_is_looked_for_again() {
 }
 
 #[test]
-fn a_copy_is_struck_off_before_it_is_the_target_of_what_was_added() {
+fn peer_leaves_the_in_sync_set_before_the_resync_of_added_space() {
     for record_goes_on in [true, false] {
         let mut scene = primary();
         scene.view.resize(2 * DEVICE_BYTES, 0);
@@ -652,7 +652,7 @@ fn a_copy_is_struck_off_before_it_is_the_target_of_what_was_added() {
 }
 
 #[test]
-fn a_volume_does_not_grow_while_only_the_secondarys_copy_counts() {
+fn resize_is_refused_while_only_the_secondary_is_in_sync() {
     let mut scene = primary();
     permit(&mut scene, false, true);
     let id =
@@ -662,7 +662,7 @@ fn a_volume_does_not_grow_while_only_the_secondarys_copy_counts() {
 
 /// Both disks were lost at once, so the peer's has started no generation.
 #[test]
-fn a_primarys_disk_that_does_not_count_is_no_source_for_the_one_that_does() {
+fn primary_disk_outside_the_in_sync_set_is_no_source_for_one_in_it() {
     let mut scene = primary();
     scene.holds_back = is_data_write;
     scene.write(3, 1);
@@ -676,7 +676,7 @@ fn a_primarys_disk_that_does_not_count_is_no_source_for_the_one_that_does() {
 }
 
 #[test]
-fn a_disk_that_counts_is_current_beside_a_secondary_without_one() {
+fn in_sync_disk_becomes_uptodate_beside_a_diskless_secondary() {
     let mut scene = Scene::begin_with(managed());
     scene.order(Command::Outdate { volume: 0 });
     scene.open_streams(&EQUAL);

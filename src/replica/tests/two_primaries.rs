@@ -89,7 +89,7 @@ fn a_second_primary_is_refused_where_it_is_not_allowed_everywhere() {
 }
 
 #[test]
-fn ours_covers_theirs_and_theirs_is_superseded_once_ours_is_written() {
+fn covered_peer_write_is_superseded_once_the_local_write_is_done() {
     let mut scene = two_primaries(true);
     scene.holds_back = is_data_write;
     let id = scene.write(4, 2);
@@ -107,7 +107,7 @@ fn ours_covers_theirs_and_theirs_is_superseded_once_ours_is_written() {
 }
 
 #[test]
-fn a_part_of_ours_is_done_anew_by_the_peer() {
+fn partly_overlapping_peer_write_gets_retry_write() {
     for (start, bytes) in [(Sector(40 - 1), 4096), (Sector(40 + 1), 4096), (Sector(24), 16384)] {
         let mut scene = two_primaries(true);
         scene.write(5, 1);
@@ -125,7 +125,7 @@ fn a_part_of_ours_is_done_anew_by_the_peer() {
 
 /// The peer's flush does not wait for a superseded write's epoch, so the covering write must be durable first.
 #[test]
-fn what_covers_a_write_is_durable_before_the_peer_hears_of_it() {
+fn covering_write_is_durable_before_superseded_is_sent() {
     let mut scene = two_primaries(true);
     scene.holds_back = is_data_flush;
     let id = scene.write(5, 1);
@@ -150,7 +150,7 @@ fn a_loss_while_the_covering_write_is_flushed_leaves_nothing_behind() {
 }
 
 #[test]
-fn zeroes_meet_writes_as_data_does() {
+fn write_zeroes_conflicts_like_a_data_write() {
     let mut scene = two_primaries(true);
     scene.write(5, 1);
     let flags = DataFlags::SEND_WRITE_ACK.with(DataFlags::ZEROES);
@@ -184,7 +184,7 @@ fn an_acknowledgement_that_never_comes_ends_the_connection() {
 }
 
 #[test]
-fn a_write_of_ours_that_is_not_under_way_lets_theirs_pass() {
+fn unsubmitted_local_write_lets_a_peer_write_pass() {
     for flag in [true, false] {
         let mut scene = two_primaries(flag);
         scene.holds_back = is_data_write;
@@ -201,7 +201,7 @@ fn a_write_of_ours_that_is_not_under_way_lets_theirs_pass() {
 
 /// On the node without the flag, the peer's write waits for the peer's decision on the local one.
 #[test]
-fn theirs_is_written_over_ours_once_ours_is_superseded() {
+fn peer_write_overwrites_a_superseded_local_write() {
     let mut scene = two_primaries(false);
     let id = scene.write(5, 1);
     scene.say(Stream::Data, &theirs(1, 77, block(4), 8192));
@@ -221,7 +221,7 @@ fn theirs_is_written_over_ours_once_ours_is_superseded() {
 
 /// RetryWrite may overtake the peer write that the retry must follow.
 #[test]
-fn ours_is_done_anew_after_theirs_whatever_comes_first() {
+fn local_write_is_retried_after_the_peers_in_either_arrival_order() {
     for word_first in [true, false] {
         let mut scene = two_primaries(false);
         let id = scene.write(5, 1);
@@ -248,7 +248,7 @@ fn ours_is_done_anew_after_theirs_whatever_comes_first() {
 
 /// The write that was to be retried is only on the local disk.
 #[test]
-fn a_loss_before_ours_is_done_anew_marks_it() {
+fn disconnect_before_a_retry_marks_the_write_out_of_sync() {
     for arrived in [true, false] {
         let mut scene = two_primaries(false);
         let id = scene.write(5, 1);
@@ -266,7 +266,7 @@ fn a_loss_before_ours_is_done_anew_marks_it() {
 
 /// The same after a power loss: the activity log covers the write.
 #[test]
-fn a_crash_before_ours_is_done_anew_marks_it() {
+fn crash_before_a_retry_marks_the_write_out_of_sync() {
     let mut scene = two_primaries(false);
     scene.write(5, 1);
     scene.holds_back = is_data_write;
@@ -291,7 +291,7 @@ fn a_loss_before_the_verdict_leaves_nothing_behind() {
 
 /// The peer acknowledges the local write before it completes locally. A later peer write simply waits for it.
 #[test]
-fn a_write_that_both_have_decides_nothing_any_more() {
+fn write_acknowledged_by_the_peer_causes_no_conflict() {
     let mut scene = two_primaries(true);
     scene.holds_back = is_data_write;
     let id = scene.write(5, 1);
@@ -305,7 +305,7 @@ fn a_write_that_both_have_decides_nothing_any_more() {
 
 /// The resync source writes the requested block too, and so does an application on the target.
 #[test]
-fn an_answer_of_a_resync_and_two_writers_do_not_wait_in_a_circle() {
+fn resync_reply_and_two_writers_do_not_deadlock() {
     let mut scene = Scene::begin_with(settings_for_two());
     scene.become_target(&[5]);
     scene.say(Stream::Data, &Packet::SyncUuid(GenerationId(0x3000)));
@@ -334,7 +334,7 @@ fn promote_theirs(scene: &mut Scene) {
 }
 
 #[test]
-fn a_promotion_does_not_wait_for_a_primary_that_writes_on() {
+fn second_promotion_does_not_wait_for_the_peers_writes() {
     let mut scene = Scene::begin_with(settings_for_two());
     scene.shake_hands(&EQUAL);
     promote_theirs(&mut scene);
@@ -347,7 +347,7 @@ fn a_promotion_does_not_wait_for_a_primary_that_writes_on() {
 /// Kernel DRBD still counts a write that it rejected, and never confirms that epoch, so later writes must go into
 /// another.
 #[test]
-fn a_write_that_is_sent_back_ends_its_epoch() {
+fn retry_write_closes_the_epoch() {
     let mut scene = two_primaries(false);
     scene.write(4, 2);
     let ack = word_on(&scene, 1);
@@ -363,7 +363,7 @@ fn a_write_that_is_sent_back_ends_its_epoch() {
 
 /// Sequence numbers are tracked from the first packet on, not from when the option is set.
 #[test]
-fn a_second_primary_that_is_allowed_later_makes_no_write_early() {
+fn enabling_two_primaries_online_holds_back_no_write() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.machine.peers[0].link_mut().expect("it is up").resolve = true;
@@ -376,7 +376,7 @@ fn a_second_primary_that_is_allowed_later_makes_no_write_early() {
 
 /// The lost cache of the local disk also held a peer write, and a later flush would succeed without it.
 #[test]
-fn a_disk_that_fails_us_confirms_nothing_to_the_peer() {
+fn failed_local_flush_leaves_peer_writes_unconfirmed() {
     for policy in [OnIoError::Detach, OnIoError::PassOn] {
         let mut scene = two_primaries(true);
         scene.machine.volumes[0].settings.on_io_error = policy;
@@ -402,7 +402,7 @@ fn a_write_fails_with_its_disk_and_the_connection() {
 
 /// The other Primary's newer writes must not be overwritten by older ones.
 #[test]
-fn a_connection_that_is_too_short_to_tell_sends_nothing_again() {
+fn brief_reconnect_does_not_enable_retransmission_to_a_former_primary() {
     let mut scene = two_primaries(true);
     scene.lose_disk();
     let write = scene.write(5, 1);
@@ -417,7 +417,7 @@ fn a_connection_that_is_too_short_to_tell_sends_nothing_again() {
 
 /// The first of two disks that fail at once ends the connection, so the second finds none.
 #[test]
-fn the_other_primary_may_have_gone_on_however_many_disks_have_failed() {
+fn other_primarys_new_generation_is_accepted_after_several_disk_failures() {
     let mut scene = two_primaries(true);
     scene.order(Command::Detach { volume: 0, force: true });
     (0..2).for_each(|_| scene.machine.part_to_rejoin(0, "a disk has failed"));
@@ -435,7 +435,7 @@ fn the_other_primary_may_have_gone_on_however_many_disks_have_failed() {
 }
 
 #[test]
-fn a_read_waits_for_a_write_that_was_sent_back_and_is_not_done_anew_yet() {
+fn read_waits_for_a_write_whose_retry_is_pending() {
     let mut scene = two_primaries(false);
     scene.write(4, 2);
     scene.holds_back = is_data_write;

@@ -185,7 +185,7 @@ fn a_verify_that_has_found_differences_runs_the_handler_once_on_either_node() {
 
 /// The peer's digest reflects its data at the time of the reply, so a local write must be entirely before or after it.
 #[test]
-fn writes_of_ours_wait_for_the_comparison_and_it_for_them() {
+fn local_writes_and_verify_comparisons_wait_for_each_other() {
     let mut scene = Scene::connected_for_verify();
     scene.promote();
     scene.holds_back = is_data_write;
@@ -214,7 +214,7 @@ fn writes_of_ours_wait_for_the_comparison_and_it_for_them() {
 
 /// The source's read includes exactly the peer writes that arrived before the digest.
 #[test]
-fn a_source_reads_at_the_place_of_the_answer_in_the_stream() {
+fn verify_source_reads_at_the_digests_position_in_the_stream() {
     let mut scene = Scene::connected_for_verify();
     scene.become_verify_source(None, Some(8));
     assert_eq!(scene.heard_all(asked_of_verify), [0]);
@@ -229,7 +229,7 @@ fn a_source_reads_at_the_place_of_the_answer_in_the_stream() {
 }
 
 #[test]
-fn a_target_answers_with_digests_and_takes_the_verdicts() {
+fn verify_target_sends_digests_and_records_the_results() {
     let mut scene = Scene::connected_for_verify();
     scene.say_write(6, 0xaa);
     assert_eq!(scene.ask_for_verify(), 1);
@@ -292,7 +292,7 @@ fn a_target_that_is_primary_reads_between_its_writes() {
 }
 
 #[test]
-fn a_verify_goes_on_where_it_was_cut_off() {
+fn interrupted_verify_resumes_where_it_stopped() {
     let mut scene = Scene::connected_for_verify();
     scene.become_verify_source(Some(43), None);
     assert_eq!(scene.heard_all(asked_of_verify)[..2], [5, 6], "rounded down to a block");
@@ -341,7 +341,7 @@ fn the_end_of_a_running_verify_can_be_moved() {
 }
 
 #[test]
-fn a_verify_ends_with_the_disk_and_late_words_of_it_are_overlooked() {
+fn verify_ends_on_disk_loss_and_tolerates_late_packets() {
     for ours in [true, false] {
         let mut scene = Scene::connected_for_verify();
         scene.become_verify_source(None, None);
@@ -367,7 +367,7 @@ fn a_verify_ends_with_the_disk_and_late_words_of_it_are_overlooked() {
 
 /// An unreadable block must not count as equal.
 #[test]
-fn blocks_that_the_peer_does_not_read_are_left_out() {
+fn verify_skips_blocks_that_the_peer_cannot_read() {
     let mut scene = Scene::connected_for_verify();
     scene.become_verify_source(None, Some(16));
     scene.say(Stream::Meta, &Packet::NegResyncDataReply(ack(0, 1)));
@@ -379,7 +379,7 @@ fn blocks_that_the_peer_does_not_read_are_left_out() {
 }
 
 #[test]
-fn an_answer_that_nobody_asked_for_ends_the_connection() {
+fn unrequested_verify_reply_ends_the_connection() {
     let mut scene = Scene::connected_for_verify();
     scene.become_verify_source(None, Some(8));
     scene.say_digest(1, 0);
@@ -387,7 +387,7 @@ fn an_answer_that_nobody_asked_for_ends_the_connection() {
 }
 
 #[test]
-fn a_verify_that_cannot_be_is_refused_to_the_operator_and_to_the_peer() {
+fn impossible_verify_is_refused_to_the_operator_and_the_peer() {
     let refused = |scene: &mut Scene, stop| {
         let id = scene.command(verify(None, stop));
         assert_eq!(scene.answers.get(&id), Some(&false));

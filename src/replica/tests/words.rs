@@ -28,7 +28,7 @@ fn wish(is_primary: bool, mask: StateWord, value: StateWord) -> (i32, bool) {
 }
 
 #[test]
-fn a_peer_may_wish_for_a_sync_a_verify_and_its_leave_but_for_no_other_connection() {
+fn peer_may_request_only_full_resync_verify_or_disconnect_states() {
     use ConnectionState::{Disconnecting, StartingSyncS, StartingSyncT, VerifyS};
     for is_primary in [false, true] {
         for conn in ConnectionState::ALL {
@@ -42,7 +42,7 @@ fn a_peer_may_wish_for_a_sync_a_verify_and_its_leave_but_for_no_other_connection
 }
 
 #[test]
-fn a_peer_may_let_its_disk_go_and_has_no_say_over_ours() {
+fn peer_may_detach_its_disk_but_not_change_the_local_one() {
     for is_primary in [false, true] {
         for disk in DiskState::ALL {
             let ours = (StateWord::default().with_pdsk(15), StateWord::default().with_pdsk(disk.number()));
@@ -56,7 +56,7 @@ fn a_peer_may_let_its_disk_go_and_has_no_say_over_ours() {
 }
 
 #[test]
-fn who_is_not_primary_does_not_write_on_a_primarys_disk() {
+fn primary_rejects_writes_from_a_secondary() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -90,7 +90,7 @@ fn a_size_that_changes_while_our_bitmap_is_on_its_way_ends_the_connection() {
 }
 
 #[test]
-fn a_device_beyond_the_largest_there_is_ends_the_connection() {
+fn device_size_above_the_maximum_ends_the_connection() {
     let mut scene = Scene::begin();
     scene.order(Command::Detach { volume: 0, force: false });
     scene.greet(&EQUAL);
@@ -101,7 +101,7 @@ fn a_device_beyond_the_largest_there_is_ends_the_connection() {
 }
 
 #[test]
-fn what_a_peer_says_it_changed_is_no_more_than_a_device_has() {
+fn peers_changed_block_count_is_clamped_to_the_maximum_device_size() {
     let mut scene = Scene::begin();
     scene.promote();
     scene.write(1, 1);
@@ -129,7 +129,7 @@ fn nothing_comes_between_the_pieces_of_a_bitmap_for_a_kernel() {
 }
 
 #[test]
-fn one_block_over_a_range_is_written_out() {
+fn write_same_is_expanded_over_its_range() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let block: Vec<u8> = (0..512_usize).map(|byte| byte as u8).collect();
@@ -153,7 +153,7 @@ fn one_block_over_a_range_is_written_out() {
 
 /// The caller retries only if that may help.
 #[test]
-fn a_refusal_that_passes_is_told_apart_from_one_that_stays() {
+fn transient_peer_refusal_keeps_its_code_unlike_a_permanent_one() {
     for (theirs, expected) in [
         (StateRefusal::ConcurrentStateChange, StateRefusal::ConcurrentStateChange),
         (StateRefusal::InTransientState, StateRefusal::InTransientState),
@@ -168,7 +168,7 @@ fn a_refusal_that_passes_is_told_apart_from_one_that_stays() {
 }
 
 #[test]
-fn data_is_not_declared_good_once_a_handshake_has_found_better() {
+fn forced_promotion_fails_if_a_handshake_finds_newer_data() {
     let mut scene = Scene::begin();
     scene.order(Command::Outdate { volume: 0 });
     scene.open_streams(&EQUAL);

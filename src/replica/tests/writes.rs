@@ -4,7 +4,7 @@ use super::*;
 
 /// A copy of the disk taken after the reply may read these blocks before they are written.
 #[test]
-fn a_cleared_bitmap_keeps_the_writes_that_are_under_way() {
+fn clear_bitmap_keeps_the_bits_of_writes_in_flight() {
     let mut scene = Scene::begin();
     scene.promote();
     scene.write(3, 1);
@@ -33,7 +33,7 @@ fn a_block_that_the_target_has_in_sync_stays_marked_until_it_is_written_here() {
 
 /// The second write waits for the first, and was split while no peer was connected.
 #[test]
-fn a_write_that_waits_is_not_sent_to_a_peer_that_takes_less() {
+fn queued_write_is_not_sent_to_a_peer_with_a_smaller_request_limit() {
     let mut scene = Scene::begin();
     scene.promote();
     scene.holds_back = is_data_write;
@@ -51,7 +51,7 @@ fn a_write_that_waits_is_not_sent_to_a_peer_that_takes_less() {
 
 /// The local disk fails a write that the peer has, and the peer is lost before it starts its own generation.
 #[test]
-fn a_disk_that_failed_a_write_which_was_answered_does_not_come_back_alone() {
+fn disk_that_failed_an_acknowledged_write_cannot_reattach_without_peer() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -69,7 +69,7 @@ fn a_disk_that_failed_a_write_which_was_answered_does_not_come_back_alone() {
 
 /// A resumed write may need an activity log record, and no further event would start it.
 #[test]
-fn a_write_that_was_suspended_begins_with_the_order_to_go_on() {
+fn suspended_write_starts_on_resume_io() {
     let mut scene = Scene::begin();
     scene.promote();
     scene.order(Command::SuspendIo);
@@ -81,7 +81,7 @@ fn a_write_that_was_suspended_begins_with_the_order_to_go_on() {
 
 /// The peer's disk fails before it can record that it is invalidated.
 #[test]
-fn a_write_that_is_refused_before_a_full_sync_is_answered_under_a_new_generation() {
+fn write_refused_before_a_full_resync_is_acked_under_a_new_generation() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -98,7 +98,7 @@ fn a_write_that_is_refused_before_a_full_sync_is_answered_under_a_new_generation
 
 /// The returning peer has started no generation for the write, so the local disk would pass for the newer one.
 #[test]
-fn what_a_lost_peer_has_confirmed_is_sent_again_if_our_disk_fails_it() {
+fn write_confirmed_by_a_lost_peer_is_resent_if_it_fails_locally() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -120,7 +120,7 @@ fn what_a_lost_peer_has_confirmed_is_sent_again_if_our_disk_fails_it() {
 }
 
 #[test]
-fn a_disk_that_goes_with_a_write_that_the_peer_may_lack_is_that_of_a_crashed_primary() {
+fn detach_with_an_unconfirmed_write_sets_crashed_primary() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -137,7 +137,7 @@ fn a_disk_that_goes_with_a_write_that_the_peer_may_lack_is_that_of_a_crashed_pri
 
 /// If the peer refused the request, both disks would claim to be UpToDate.
 #[test]
-fn a_disk_that_fails_a_write_while_its_peer_is_asked_to_give_its_data_up_goes() {
+fn write_error_during_invalidate_remote_detaches_the_disk() {
     let mut settings = settings();
     settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
     let mut scene = Scene::begin_with(settings);
@@ -152,7 +152,7 @@ fn a_disk_that_fails_a_write_while_its_peer_is_asked_to_give_its_data_up_goes() 
 
 /// The negative ack comes on the other stream, possibly after the next bitmap has been sent.
 #[test]
-fn what_is_on_its_way_to_a_disk_that_has_failed_is_marked_at_once() {
+fn writes_in_flight_to_a_failed_peer_disk_are_marked_at_once() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -162,7 +162,7 @@ fn what_is_on_its_way_to_a_disk_that_has_failed_is_marked_at_once() {
 }
 
 #[test]
-fn a_disk_that_comes_is_answered_before_it_is_sent_what_has_waited_for_it() {
+fn attaching_peer_gets_the_state_before_the_waiting_writes() {
     let mut scene = Scene::begin_with(Settings { suspend_without_data: true, ..settings() });
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -209,7 +209,7 @@ fn a_peer_that_attaches_is_not_compared_before_its_writes_are_on_our_disk() {
 
 /// The activity log is replayed only if the superblock has PRIMARY_IND.
 #[test]
-fn a_write_of_a_diskless_peer_on_a_disk_that_negotiates_is_marked_after_a_crash() {
+fn diskless_peer_write_to_a_negotiating_disk_is_marked_after_a_crash() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     let word = StateWord::default().with_role(Role::Primary.number()).with_conn(ConnectionState::Connected.number());
@@ -225,7 +225,7 @@ fn a_write_of_a_diskless_peer_on_a_disk_that_negotiates_is_marked_after_a_crash(
 /// The write waits for another volume's epoch. Both volumes share the scene's one disk, and their metadata is not
 /// separated.
 #[test]
-fn a_write_for_the_disk_before_is_refused_before_the_next_one_is_offered() {
+fn write_for_the_previous_disk_is_refused_before_the_attach_finishes() {
     let say_of_second = |scene: &mut Scene, packet: &Packet| {
         let mut bytes = BytesMut::new();
         let payload = packet.encode(VERSION, scene.features(), VolumeNumber(1), &mut bytes);
@@ -282,7 +282,7 @@ fn a_log_that_is_torn_while_it_is_emptied_marks_nothing() {
 
 /// Otherwise `discard-zero-changes` would discard a write that failed on the Primary's disk.
 #[test]
-fn a_copy_that_outlives_the_primarys_disk_has_changes_before_it_has_a_generation() {
+fn primary_disk_loss_makes_a_bit_durable_before_the_new_generation() {
     for (has_written, operations) in [(false, 9), (true, 0), (true, 1), (true, 2), (true, 9)] {
         let mut settings = settings();
         settings.peers[0].after_split_brain[0] = AfterSplitBrain::DiscardZeroChanges;
@@ -302,7 +302,7 @@ fn a_copy_that_outlives_the_primarys_disk_has_changes_before_it_has_a_generation
 }
 
 #[test]
-fn writes_that_both_disks_have_share_a_barrier_until_its_delay_is_over_or_a_flush_comes() {
+fn replicated_writes_share_a_barrier_until_barrier_delay_or_a_flush() {
     for is_flushed in [false, true] {
         let mut settings = settings();
         settings.peers[0].barrier_delay = Duration::from_millis(10);

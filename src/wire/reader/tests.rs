@@ -125,7 +125,7 @@ fn the_first_packet_names_the_stream() {
 }
 
 #[test]
-fn what_comes_early_waits_for_the_agreement() {
+fn early_packets_are_held_back_until_the_version_is_agreed() {
     let mut out = BytesMut::new();
     let features = Packet::ConnectionFeatures(ConnectionFeatures::OURS);
     features.encode(101, Features::OURS, VolumeNumber(0), &mut out);

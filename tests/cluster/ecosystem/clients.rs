@@ -58,7 +58,7 @@ pub(super) fn grows(what: &str, mut count: impl FnMut() -> usize) {
 
 /// The client connects to the node's own address, like a load balancer, so it would receive any error reply.
 #[test]
-fn a_node_that_loses_its_lease_hangs_up_and_answers_no_error() {
+fn node_that_loses_its_lease_disconnects_clients_without_an_error_reply() {
     let lab = crate::lab::Lab::new();
     let client = Verifier::at(&lab.network.hub, lab.scratch().join("qemu-io.log"), "10.77.0.1");
     (1..3).for_each(|other| lab.network.part(0, other));

@@ -41,7 +41,7 @@ fn guarded(is_whole: bool) -> (Lab, Dog) {
 }
 
 #[test]
-fn a_lease_that_has_ended_is_no_success_and_a_starved_watchdog_is() {
+fn fence_agent_succeeds_on_watchdog_expiry_but_not_on_lease_expiry() {
     let lab = Lab::new();
     assert_eq!(call(&lab, "list").unwrap(), "alpha,\nbravo,\n");
     until("alpha is on", PATIENCE, || call(&lab, "status"));
@@ -73,7 +73,7 @@ fn a_lease_that_has_ended_is_no_success_and_a_starved_watchdog_is() {
 }
 
 #[test]
-fn a_node_that_has_not_heard_of_whole_node_is_not_taken_for_reset() {
+fn node_lost_before_whole_node_was_set_is_not_reported_as_reset() {
     let (lab, _dog) = guarded(false);
     assert!(call(&lab, "off").unwrap_err().contains("whole-node=true"));
     lab.network.unplug(0);
@@ -83,7 +83,7 @@ fn a_node_that_has_not_heard_of_whole_node_is_not_taken_for_reset() {
 }
 
 #[test]
-fn who_leaves_in_order_is_not_reset_and_not_taken_for_it() {
+fn graceful_shutdown_disarms_the_watchdog_and_is_not_reported_as_reset() {
     let (mut lab, mut dog) = guarded(true);
     lab.end_daemon(0);
     dog.hunger();

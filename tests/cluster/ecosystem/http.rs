@@ -41,7 +41,7 @@ fn curl(node: &Node, line: &str) -> String {
 }
 
 #[test]
-fn checks_are_open_looks_need_a_password_and_actions_a_confirmed_operator() {
+fn checks_are_public_views_need_a_password_actions_a_confirming_operator() {
     let cluster = pair(|node| {
         let words = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout server-key.pem -out server-cert.pem";
         run(tool("openssl").args(words.split(' ')).current_dir(&node.folder));
@@ -103,7 +103,7 @@ const DAWDLER: &str = r#"trap '' PIPE; for _ in {1..500}; do exec {last}<>/dev/t
     echo held; cat <&$last; echo closed"#;
 
 #[test]
-fn slow_clients_keep_nobody_out_and_events_go_on() {
+fn slow_http_clients_do_not_block_checks_or_the_event_stream() {
     let cluster = pair(|_| ());
     let (a, log) = (&cluster.a, |name: &str| cluster.scratch().join(name));
     let line = |name: &str, part: &str| {

@@ -29,7 +29,7 @@ fn prometheus(cluster: &Cluster) -> Server {
 }
 
 #[test]
-fn prometheus_scrapes_and_alerts_come_and_go() {
+fn prometheus_scrapes_metrics_and_alerts_fire_and_clear() {
     let mut cluster = pair(|_| ());
     let (_server, a, b) = (prometheus(&cluster), &cluster.a, &cluster.b);
     let holds = |expression: &str| soon(expression, || query(a, expression));

@@ -40,7 +40,7 @@ fn read(page: &str) -> String {
 }
 
 #[test]
-fn what_the_pages_say_can_be_typed() {
+fn documented_commands_succeed() {
     let room = Room::of(3, 32).clustered();
     speaks_japanese(&room);
     room.put("/keepalived.conf", &include_str!("../../golden/data/guides/keepalived.conf").replace("eth0", "wire0"));
@@ -52,7 +52,7 @@ fn what_the_pages_say_can_be_typed() {
 }
 
 #[test]
-fn a_cluster_that_is_destroyed_is_built_anew_over_its_volume() {
+fn destroyed_cluster_is_rebuilt_without_a_resync() {
     let room = Room::of(3, 32).clustered();
     room.sh(room.serving(), &format!("qemu-io -f raw {VOLUME} -c 'write -P 9 0 4k'"));
     let resyncs = || room.sh(1, "journalctl -u shimaid | grep -o 'will sync [1-9][0-9]* KiB'");
@@ -178,7 +178,7 @@ impl Hardware {
 }
 
 #[test]
-fn two_members_are_told_how_to_do_without_an_arbiter() {
+fn documented_two_node_setups_work_without_an_arbiter() {
     let mut room = Room::of(2, 32);
     room.follow(TUTORIAL, "Replicate a disk");
     room.follow(INSTALL, "Privileges");

@@ -191,7 +191,7 @@ fn torture(seed: u64, length: Duration, begun: &AtomicU64) {
 }
 
 #[test]
-fn nothing_that_was_promised_is_lost_whatever_happens_to_disks_and_machines() {
+fn no_guaranteed_data_is_lost_under_random_disk_and_machine_faults() {
     let (first, length) = (variable("SHIMAI_CLUSTER_SEED", 1), variable("SHIMAI_TORTURE_SECONDS", 0));
     let begun = &AtomicU64::new(0);
     std::thread::scope(|scope| {

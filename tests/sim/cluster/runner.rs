@@ -96,38 +96,38 @@ fn try_many(test: &str, draw: fn(u64) -> Profile, matters: &str) {
 }
 
 #[test]
-fn no_law_is_broken_with_an_arbiter() {
+fn invariants_hold_with_an_arbiter() {
     try_many("with_an_arbiter", Profile::draw, "resyncs");
 }
 
 /// Most bugs between the manager and the replicas have needed these faults to appear.
 #[test]
-fn no_law_is_broken_by_disks_that_come_and_go() {
+fn invariants_hold_with_disks_that_come_and_go() {
     try_many("come_and_go", Profile::bad_disks, "resyncs");
 }
 
 #[test]
-fn no_law_is_broken_by_peers_that_are_back_in_time() {
+fn invariants_hold_when_peers_are_back_in_time() {
     try_many("back_in_time", Profile::flapping, "peers back in time");
 }
 
 #[test]
-fn no_law_is_broken_by_faults_in_ambush() {
+fn invariants_hold_with_faults_in_ambush_after_state_changes() {
     try_many("in_ambush", Profile::stormy, "ambushes laid");
 }
 
 #[test]
-fn no_law_is_broken_by_a_pair_with_fencing() {
+fn invariants_hold_for_failover_by_a_pair_with_fencing() {
     try_many("by_a_pair", Profile::pair, "voters rewritten");
 }
 
 #[test]
-fn no_law_is_broken_with_a_quorum_disk() {
+fn invariants_hold_with_a_quorum_disk() {
     try_many("quorum_disk", Profile::with_disk, "voters rewritten");
 }
 
 #[test]
-fn no_law_is_broken_when_an_operator_gives_data_up() {
+fn invariants_hold_when_an_operator_gives_data_up() {
     try_many("gives_data_up", Profile::forced, "data given up");
 }
 
@@ -137,7 +137,7 @@ fn invariants_hold_when_copies_are_invalidated_while_disks_fail() {
 }
 
 #[test]
-fn a_cluster_runs_the_same_twice() {
+fn cluster_simulation_is_deterministic() {
     for seed in 1..=SEEDS / 10 {
         let [first, second] = [0, 1].map(|_| run(Profile::draw(seed), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");

@@ -12,7 +12,7 @@ use crate::world::World;
 
 /// The write was split before the peer connected, and waits for the activity log until afterwards.
 #[test]
-fn a_write_that_is_more_than_a_new_peer_takes_is_not_sent_to_it() {
+fn write_larger_than_a_new_peers_limit_is_not_sent() {
     for (seed, zeroes) in [(260, false), (261, false), (262, true), (263, true)] {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.version_max = 96;
@@ -116,7 +116,7 @@ fn agree_on_one_size(mut story: Story, born_in_sync: bool) {
 }
 
 #[test]
-fn a_larger_disk_that_is_attached_while_the_peer_connects_gets_the_size_of_the_device() {
+fn larger_disk_attached_during_connect_adopts_the_device_size() {
     for (operation, born_in_sync) in (1..5).flat_map(|operation| [(operation, false), (operation, true)]) {
         let profile = with_an_odd_disk(280 + operation, born_in_sync, 0, 24 << 20);
         let mut story = attach_while_they_meet(profile, 0, operation);
@@ -128,7 +128,7 @@ fn a_larger_disk_that_is_attached_while_the_peer_connects_gets_the_size_of_the_d
 /// The disk is too small for the device. It attaches while disconnected, and the nodes agree on a size when they
 /// connect.
 #[test]
-fn a_smaller_disk_that_is_attached_while_the_peer_connects_is_refused_or_makes_the_device_small() {
+fn smaller_disk_attached_during_connect_is_refused_or_shrinks_the_device() {
     for operation in 1..5 {
         let profile = with_an_odd_disk(290 + operation, false, 0, 12 << 20);
         let mut story = attach_while_they_meet(profile, 0, operation);

@@ -88,7 +88,7 @@ fn a_source_pulls_ahead_of_a_target_that_catches_up() {
 
 /// The source loses power while Ahead, alone or together with its peer.
 #[test]
-fn what_was_answered_ahead_outlives_the_source() {
+fn writes_acknowledged_while_ahead_survive_source_power_loss() {
     for (seed, both) in [(420, false), (421, false), (422, true), (423, true)] {
         let mut story = congested(seed);
         story.lose_power(0);
@@ -125,7 +125,7 @@ fn a_target_that_crashes_behind_catches_up() {
 
 /// The source is demoted while Ahead, and the link is cut. With equal generations, the bitmap would be ignored.
 #[test]
-fn a_source_that_steps_down_ahead_is_still_the_newer_one() {
+fn source_demoted_while_ahead_still_has_the_newer_generation() {
     for seed in 440..444 {
         let mut story = congested(seed);
         story.world.let_go();
@@ -141,7 +141,7 @@ fn a_source_that_steps_down_ahead_is_still_the_newer_one() {
 
 /// The second node's disk detaches while that node is Behind.
 #[test]
-fn a_disk_that_goes_behind_comes_back() {
+fn disk_detached_while_behind_resyncs_after_attach() {
     for seed in 450..454 {
         let mut story = congested(seed);
         story.take_disk(1);
@@ -155,7 +155,7 @@ fn a_disk_that_goes_behind_comes_back() {
 
 /// A source does not pull ahead if the protocol version lacks the feature, or the policy is `block`.
 #[test]
-fn writers_wait_where_nobody_pulls_ahead() {
+fn congested_link_stays_connected_without_pull_ahead() {
     for (seed, version, policy) in [(460, 95, OnCongestion::PullAhead), (461, 101, OnCongestion::Block)] {
         let mut profile = profile(seed);
         profile.peer.version_max = version;
@@ -171,7 +171,7 @@ fn writers_wait_where_nobody_pulls_ahead() {
 }
 
 #[test]
-fn a_congested_link_is_given_up_where_the_operator_says_so() {
+fn on_congestion_disconnect_drops_a_congested_link() {
     let mut profile = profile(470);
     profile.peer.congestion.policy = OnCongestion::Disconnect;
     let mut story = Story::serving(profile);

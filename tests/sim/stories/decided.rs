@@ -50,7 +50,7 @@ fn decide(story: &mut Story, on: usize) -> Option<CommandId> {
 }
 
 #[test]
-fn one_command_on_either_node_is_enough() {
+fn one_resolve_command_on_either_node_ends_a_split_brain() {
     for seed in 800..812 {
         let (mut story, before) = met(seed);
         decide(&mut story, (seed % 2) as usize);
@@ -76,7 +76,7 @@ fn one_command_on_either_node_is_enough() {
 }
 
 #[test]
-fn a_node_that_dies_in_the_middle_is_told_again() {
+fn split_brain_resolution_completes_after_a_node_dies_midway() {
     for seed in 820..850 {
         let (mut story, before) = met(seed);
         let (on, dies) = ((seed % 2) as usize, (seed / 2 % 2) as usize);
@@ -136,7 +136,7 @@ fn contradicting_operators_lose_nothing() {
 }
 
 #[test]
-fn a_node_in_use_is_not_taken_its_data() {
+fn resolve_does_not_discard_the_data_of_a_primary_in_use() {
     for seed in 870..876 {
         let (mut story, _) = met(seed);
         story.run_for(SECOND);
@@ -165,7 +165,7 @@ fn a_node_in_use_is_not_taken_its_data() {
 
 /// The operator abandons the command, so a peer that connects later finds an ordinary unresolved split brain.
 #[test]
-fn a_decision_is_not_said_to_a_peer_that_comes_later() {
+fn abandoned_resolve_is_not_applied_to_a_peer_that_connects_later() {
     let (mut story, _) = met(880);
     story.run_for(SECOND);
     story.world.kill(B, Some(u64::MAX / 8));

@@ -89,7 +89,7 @@ fn split_brain_ends_standalone() {
 }
 
 #[test]
-fn a_disk_that_was_never_whole_cannot_be_outdated() {
+fn inconsistent_disk_cannot_be_outdated() {
     let mut story = Story::begin(91, 6, false);
     story.until_connected(0);
     story.world.command(0, Command::Outdate { volume: 0 });
@@ -100,7 +100,7 @@ fn a_disk_that_was_never_whole_cannot_be_outdated() {
 
 /// The caller abandons the command before the peer's consent arrives.
 #[test]
-fn a_promotion_that_nobody_waits_for_does_not_come_true() {
+fn abandoned_promotion_does_not_take_effect() {
     for seed in 92..98 {
         let mut story = Story::begin(seed, 6, true);
         story.until_in_sync();

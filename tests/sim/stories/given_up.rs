@@ -38,18 +38,18 @@ fn a_late_word(seed: u64, state: ConnectionState, word: Command) {
 }
 
 #[test]
-fn a_bitmap_that_comes_after_the_disk_went_and_came_back_is_no_reason_to_part() {
+fn late_bitmap_after_reattach_does_not_disconnect() {
     (220..226).for_each(|seed| a_late_word(seed, ConnectionState::WfBitMapT, Command::CompressedBitmap));
 }
 
 #[test]
-fn a_resync_that_is_named_after_the_disk_went_and_came_back_is_no_reason_to_part() {
+fn late_sync_uuid_after_reattach_does_not_disconnect() {
     (230..236).for_each(|seed| a_late_word(seed, ConnectionState::WfSyncUuid, Command::SyncUuid));
 }
 
 /// Mimics a source that goes Ahead: one range is cancelled while the replies for the others are in transit.
 #[test]
-fn a_range_that_is_put_off_is_asked_for_again_and_no_other() {
+fn only_the_cancelled_resync_range_is_requested_again() {
     for seed in 340..344 {
         let mut story = Story::with_a_laggard(Profile::plain(seed, 16), &PLACES);
         story.world.tap.held_back = vec![(0, Command::ResyncDataReply)];
@@ -68,7 +68,7 @@ fn a_range_that_is_put_off_is_asked_for_again_and_no_other() {
 
 /// The target's disk detaches and reattaches, once or twice, while its acknowledgements are in transit.
 #[test]
-fn a_source_begins_anew_only_when_the_last_acknowledgements_have_come() {
+fn source_restarts_a_resync_only_after_the_old_acks_arrive() {
     for (seed, times) in [(350, 1), (351, 1), (352, 2), (353, 2)] {
         let mut story = Story::with_a_laggard(Profile::plain(seed, 16), &PLACES);
         story.world.tap.held_back = vec![(1, Command::ResyncWriteAck), (1, Command::PingAck)];
@@ -92,7 +92,7 @@ fn a_source_begins_anew_only_when_the_last_acknowledgements_have_come() {
 /// A crashed Primary is the source for the blocks that it may have written, most of which are equal. The replies that
 /// say so are in transit when the target's disk detaches and reattaches.
 #[test]
-fn a_target_asks_anew_only_when_the_last_answers_have_come() {
+fn target_requests_again_only_after_the_old_replies_arrive() {
     for seed in 360..364 {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.csums = DigestAlgorithm::from_name("crc32c");

@@ -26,7 +26,7 @@ fn an_early_word(profile: Profile, kept: &[Command], disk: DiskState) -> Story {
 }
 
 #[test]
-fn a_target_that_says_it_is_done_before_its_last_acknowledgements_is_waited_for() {
+fn source_waits_for_acks_when_the_targets_final_state_overtakes_them() {
     for seed in 150..156 {
         let kept = [Command::ResyncWriteAck, Command::PingAck];
         let mut story = an_early_word(Profile::plain(seed, 16), &kept, DiskState::UpToDate);
@@ -45,7 +45,7 @@ fn a_target_that_says_it_is_done_before_its_last_acknowledgements_is_waited_for(
 /// One block is unreadable, so the target stays Inconsistent. The acknowledgements for the other blocks are late or
 /// lost.
 #[test]
-fn a_resync_that_ends_badly_holds_no_sectors() {
+fn failed_resync_leaves_no_sectors_locked() {
     for (seed, ever) in [(160, true), (161, true), (162, false), (163, false)] {
         let mut profile = Profile::plain(seed, 16);
         profile.volume.on_io_error = OnIoError::PassOn;
@@ -73,7 +73,7 @@ fn a_resync_that_ends_badly_holds_no_sectors() {
 }
 
 #[test]
-fn a_source_that_loses_its_disk_serves_from_the_target_that_had_said_it_is_done() {
+fn source_that_loses_its_disk_serves_from_a_finished_target() {
     for seed in 170..176 {
         let kept = [Command::ResyncWriteAck, Command::PingAck];
         let mut story = an_early_word(Profile::plain(seed, 16), &kept, DiskState::UpToDate);
@@ -96,7 +96,7 @@ fn a_source_that_loses_its_disk_serves_from_the_target_that_had_said_it_is_done(
 
 /// The target reports the write as in sync while it is still in flight on the source's disk.
 #[test]
-fn a_write_in_sync_at_the_target_counts_once_it_is_written_here_too() {
+fn in_sync_ack_clears_the_bit_only_after_the_local_write() {
     for seed in 180..184 {
         let mut story = Story::with_a_laggard(Profile::plain(seed, 16), &PLACES);
         story.command(0, event::Command::PauseSync { volume: 0 });

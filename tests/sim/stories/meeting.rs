@@ -10,7 +10,7 @@ use crate::profile::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
 use crate::world::World;
 
 #[test]
-fn a_target_that_comes_and_goes_before_a_slow_source_is_ready_is_still_related() {
+fn target_reattached_repeatedly_before_a_slow_source_stays_related() {
     for seed in 60..63 {
         let mut story = Story::serving(Profile::calm(seed, 16, true));
         story.write(0, 0, 8);
@@ -41,7 +41,7 @@ fn a_target_that_comes_and_goes_before_a_slow_source_is_ready_is_still_related()
 }
 
 #[test]
-fn an_old_disk_that_meets_a_node_without_one_stays_old() {
+fn stale_disk_stays_stale_when_it_meets_a_diskless_node() {
     for seed in 64..67 {
         let mut story = Story::with_a_laggard(Profile::calm(seed, 16, true), &[0]);
         story.world.nodes[0].stalled_until = story.world.now + 3 * SECOND;
@@ -62,7 +62,7 @@ fn an_old_disk_that_meets_a_node_without_one_stays_old() {
 }
 
 #[test]
-fn disks_that_come_during_the_handshake_are_compared() {
+fn disks_attached_during_the_handshake_are_compared() {
     for seed in 70..76 {
         let mut story = Story::with_a_laggard(Profile::calm(seed, 16, true), &[0]);
         story.lose_power(0);
@@ -88,7 +88,7 @@ fn disks_that_come_during_the_handshake_are_compared() {
 
 /// The other node's blank disk attaches just as this node is forced to Primary.
 #[test]
-fn a_disk_that_comes_while_the_other_is_forced_gets_its_data() {
+fn blank_disk_attached_during_a_forced_promotion_is_resynced() {
     for seed in 130..200 {
         let mut story = Story::begin(seed, 6, false);
         let node = (seed % 2) as usize;
@@ -104,7 +104,7 @@ fn a_disk_that_comes_while_the_other_is_forced_gets_its_data() {
 /// Applications write after their node has reported its count of changed blocks, and before the nodes compare the
 /// counts.
 #[test]
-fn a_split_brain_is_judged_by_the_numbers_that_were_told() {
+fn discard_least_changes_uses_the_counts_that_were_exchanged() {
     for seed in 300..306 {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.after_split_brain =
@@ -182,7 +182,7 @@ fn a_dry_run_of_a_connection_changes_nothing() {
 /// Applications have seen data that only the Primary's failed disk has. The other disk is stale, even before it is
 /// marked so.
 #[test]
-fn an_old_disk_that_is_attached_at_the_peer_of_a_primary_without_one_serves_nobody() {
+fn diskless_primary_does_not_use_its_peers_stale_disk() {
     for seed in 320..326 {
         let mut story = Story::with_a_laggard(Profile::plain(seed, 16), &[0]);
         story.slow_down(0, 2 * SECOND);
@@ -214,7 +214,7 @@ fn an_old_disk_that_is_attached_at_the_peer_of_a_primary_without_one_serves_nobo
 /// A diskless Primary attaches its old disk, and the peer's disk detaches before they are compared. Writes that only
 /// the peer's disk has would be missing.
 #[test]
-fn an_old_disk_is_not_taken_for_good_because_the_one_to_compare_with_is_gone() {
+fn stale_disk_is_refused_if_the_peers_disk_detaches_before_comparison() {
     for (seed, writes) in (330..336).flat_map(|seed| [(seed, true), (seed, false)]) {
         let mut story = Story::serving(Profile::plain(seed, 16));
         story.write(0, 0, 8);

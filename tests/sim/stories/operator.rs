@@ -9,7 +9,7 @@ use crate::profile::{MILLISECOND, Profile, SECOND};
 
 /// A copy of the disk taken after the command returns may miss writes that are still in flight.
 #[test]
-fn a_bitmap_that_is_cleared_by_an_operator_keeps_the_writes_under_way() {
+fn clear_bitmap_keeps_the_bits_of_writes_in_flight() {
     for seed in 200..204 {
         let mut story = Story::serving(Profile::plain(seed, 16));
         story.write(0, 0, 8);
@@ -64,7 +64,7 @@ fn a_peer_that_outdates_itself_as_it_leaves_is_gone_at_once() {
 
 /// The power fails as soon as `invalidate` returns, possibly before the bitmap is written.
 #[test]
-fn an_invalidation_that_was_answered_is_complete_whatever_comes() {
+fn completed_invalidate_survives_a_power_loss() {
     for (seed, is_connected) in (320..340).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut story = Story::begin_with(Profile::plain(seed, 16));
         story.until_in_sync();

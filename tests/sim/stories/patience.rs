@@ -34,7 +34,7 @@ fn frozen(seed: u64, handlers: &[Handler], holder: Option<usize>) -> Story {
 
 /// The peer reconnects before it is fenced, and the resync is paused on either node.
 #[test]
-fn a_frozen_primary_goes_on_though_the_resync_is_held() {
+fn suspended_primary_resumes_io_although_the_resync_is_paused() {
     for seed in 700..706 {
         let holder = (seed % 2) as usize;
         let mut story = frozen(seed, &[Handler::FencePeer], Some(holder));
@@ -52,7 +52,7 @@ fn a_frozen_primary_goes_on_though_the_resync_is_held() {
 
 /// As above, but the connection is lost again before the resync starts. Acknowledged writes must stay marked.
 #[test]
-fn what_a_frozen_primary_answered_is_found_again() {
+fn writes_acknowledged_after_suspension_survive_another_disconnect() {
     for seed in 710..716 {
         let mut story = frozen(seed, &[Handler::FencePeer], Some(0));
         story.until_answered();
@@ -126,7 +126,7 @@ fn a_write_behind_a_resync_waits_for_a_hanging_disk_as_long_as_any_other() {
 /// One volume loses its disk and then the peer's, while the other volume is healthy. Its requests wait until the data
 /// is back.
 #[test]
-fn a_volume_without_data_waits_although_the_other_one_is_well() {
+fn volume_without_data_suspends_io_while_the_other_is_healthy() {
     for seed in (750..768).step_by(3) {
         let mut profile = Profile::plain(seed, 16);
         profile.device_bytes = vec![16 << 20; 2];
@@ -150,7 +150,7 @@ fn a_volume_without_data_waits_although_the_other_one_is_well() {
 
 /// L2: however the peer goes silent, and for however long, no request waits longer than the timeouts allow.
 #[test]
-fn nobody_waits_for_a_silent_peer_beyond_the_timeouts() {
+fn requests_wait_for_a_silent_peer_only_until_the_timeouts() {
     for seed in 0..300 {
         let mut story = Story::serving(Profile::calm(seed, 8, true));
         let peer = &story.world.profile.peer;

@@ -68,7 +68,7 @@ fn a_volume_grows_under_load_and_what_was_added_is_resynced() {
 
 /// Either node or both lose power, or the connection is cut, at any step of the resize. Both end with the new size.
 #[test]
-fn whoever_dies_while_a_volume_grows_nothing_is_lost_and_both_come_to_one_size() {
+fn crash_during_resize_loses_nothing_and_ends_with_one_size() {
     let mut sizes = std::collections::BTreeSet::new();
     for seed in 420..500 {
         let mut story = Story::serving(Profile::plain(seed, BEFORE));

@@ -36,7 +36,7 @@ fn resync_interrupted_resumes() {
 /// The source has started the resync and replicates a write, while the target's disk is stalled before it stores the
 /// resync ID. Then the connection is cut.
 #[test]
-fn a_write_of_a_resync_that_was_never_named_stays_off_the_disk() {
+fn target_writes_nothing_before_the_resync_id_is_durable() {
     for seed in 60..66 {
         let mut story = Story::serving(Profile::calm(seed, 16, true));
         story.lose_power(1);
@@ -64,7 +64,7 @@ fn a_write_of_a_resync_that_was_never_named_stays_off_the_disk() {
 
 /// One node is configured for a slow resync and the other for a fast one. Each uses the rate that its peer sent.
 #[test]
-fn a_resync_keeps_the_pace_that_the_peer_told() {
+fn resync_uses_the_rate_that_the_peer_sent() {
     for (seed, slow_node) in [(120, 0), (121, 1)] {
         let mut profile = Profile::calm(seed, 6, false);
         profile.own_pace(1 - slow_node, ResyncSettings { rate_kib: 200_000, plan_ahead: 0, ..PACE });

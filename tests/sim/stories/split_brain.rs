@@ -84,7 +84,7 @@ pub(super) fn is_same(story: &mut Story, before: &Contents) {
 }
 
 #[test]
-fn the_losers_image_stays_while_the_winner_goes_on_writing() {
+fn undo_image_is_unchanged_while_the_winner_keeps_writing() {
     for seed in 700..706 {
         let (mut story, before) = diverged(seed);
         give_up(&mut story);
@@ -104,7 +104,7 @@ fn the_losers_image_stays_while_the_winner_goes_on_writing() {
 }
 
 #[test]
-fn a_loser_that_dies_in_the_middle_has_its_image_still() {
+fn undo_image_survives_a_crash_during_resolution() {
     for seed in 710..722 {
         let (mut story, before) = diverged(seed);
         give_up(&mut story);
@@ -137,7 +137,7 @@ fn a_loser_that_dies_in_the_middle_has_its_image_still() {
 }
 
 #[test]
-fn without_room_the_loser_keeps_what_it_has() {
+fn data_is_not_discarded_without_space_for_the_undo_snapshot() {
     for seed in 730..734 {
         let (mut story, before) = diverged(seed);
         story.world.nodes[B].stores.room = Some(3);
@@ -159,7 +159,7 @@ fn without_room_the_loser_keeps_what_it_has() {
 /// The policy discards `B`'s data, because `B` changed fewer blocks. Each run cuts the connection or kills `B` at
 /// another moment, often after `B` has received the winner's bitmap.
 #[test]
-fn a_decision_that_is_cut_off_comes_out_the_same() {
+fn interrupted_automatic_resolution_picks_the_same_winner() {
     for events in 0..800 {
         let mut profile = Profile::plain(750 + events / 400, 16);
         profile.peer.after_split_brain[0] = AfterSplitBrain::DiscardLeastChanges;
@@ -192,7 +192,7 @@ fn a_decision_that_is_cut_off_comes_out_the_same() {
 
 /// There is space for only one volume's snapshot, so neither volume is overwritten.
 #[test]
-fn two_volumes_are_given_up_together_or_not_at_all() {
+fn two_volumes_are_discarded_together_or_not_at_all() {
     for seed in 780..786 {
         let mut profile = Profile::plain(seed, 16);
         profile.device_bytes = vec![16 << 20; 2];
@@ -215,7 +215,7 @@ fn two_volumes_are_given_up_together_or_not_at_all() {
 
 /// An undo snapshot is removed when its retention expires. The expiry of another snapshot number is ignored.
 #[test]
-fn an_image_ends() {
+fn undo_snapshot_is_removed_when_it_expires() {
     let (mut story, _) = diverged(740);
     give_up(&mut story);
     story.until_in_sync();
@@ -234,7 +234,7 @@ fn an_image_ends() {
 
 /// The snapshot runs out of space just as the power fails. If it is found again after the restart, it must be complete.
 #[test]
-fn an_image_that_is_given_up_is_not_found_again_with_a_hole() {
+fn abandoned_undo_snapshot_is_never_recovered_incomplete() {
     let mut found = [0, 0];
     for seed in 750..774 {
         let (mut story, before) = diverged(seed);

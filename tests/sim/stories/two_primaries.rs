@@ -64,7 +64,7 @@ fn scribble_for_a_while(story: &mut Story, dice: &mut Rng) {
 
 /// Every write gets a reply, the nodes stay connected, and both disks end with the same one of the last writes.
 #[test]
-fn what_both_write_at_once_is_the_same_on_both_at_the_end() {
+fn concurrent_writes_of_two_primaries_leave_identical_disks() {
     let (mut superseded, mut retried) = (0, 0);
     for seed in 0..crate::runner::setting("SHIMAI_SIM_SEEDS").unwrap_or(300) {
         let profile = if seed % 2 == 0 { Profile::plain(seed, 16) } else { Profile::calm(seed, 16, true) };
@@ -90,7 +90,7 @@ fn what_both_write_at_once_is_the_same_on_both_at_the_end() {
 
 /// One Primary is the resync target while both keep writing.
 #[test]
-fn two_primaries_write_what_a_resync_moves() {
+fn two_primaries_can_write_to_blocks_being_resynced() {
     for seed in 400..460 {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.allow_two_primaries = true;
@@ -115,7 +115,7 @@ fn two_primaries_write_what_a_resync_moves() {
 
 /// The second Primary is demoted and promoted again while the first keeps writing.
 #[test]
-fn one_of_two_primaries_steps_back_under_load() {
+fn one_of_two_primaries_can_be_demoted_under_load() {
     for seed in 500..520 {
         let mut story = both(Profile::plain(seed, 16));
         let mut dice = Rng::new(seed);
@@ -138,7 +138,7 @@ fn one_of_two_primaries_steps_back_under_load() {
 /// The failed disk had the peer's writes in its cache, which only a disconnect can report to the peer. Applications see
 /// no errors.
 #[test]
-fn a_primary_whose_disk_fails_goes_on_with_the_others() {
+fn primary_whose_disk_fails_continues_on_the_other_primarys_disk() {
     let mut rejoined = 0;
     for seed in 0..24 {
         let mut story = both(Profile::plain(seed, 16));
@@ -163,7 +163,7 @@ fn a_primary_whose_disk_fails_goes_on_with_the_others() {
 /// Neither node learns which write won. Each keeps its own acknowledged write, although the other's had already
 /// arrived.
 #[test]
-fn what_is_answered_after_a_parting_is_not_overwritten_by_the_other() {
+fn write_acknowledged_after_disconnect_is_not_overwritten_by_the_peer() {
     for seed in 0..8 {
         let mut story = both(Profile::plain(seed, 16));
         (0..2).for_each(|node| _ = story.write(node, 64, 8));
@@ -183,7 +183,7 @@ fn what_is_answered_after_a_parting_is_not_overwritten_by_the_other() {
 
 /// The suspended write waits for the source, which can reconnect only after everything that it sent has been written.
 #[test]
-fn a_frozen_write_lets_pass_what_the_other_had_sent() {
+fn suspended_write_does_not_block_received_peer_writes() {
     for seed in (0..24).step_by(3) {
         let mut story = with_a_target_that_writes(seed);
         story.write(0, 64, 8);
@@ -196,7 +196,7 @@ fn a_frozen_write_lets_pass_what_the_other_had_sent() {
 }
 
 #[test]
-fn a_write_that_is_done_anew_after_a_thaw_meets_one_of_the_other() {
+fn write_resent_after_resume_resolves_a_conflict_with_a_peer_write() {
     for seed in (0..24).step_by(3) {
         let mut story = with_a_target_that_writes(seed);
         part(&mut story);
@@ -246,7 +246,7 @@ fn part(story: &mut Story) {
 
 /// The peer's disk got the write, then detached and returned stale. Only then does the local disk fail the write.
 #[test]
-fn a_write_is_not_answered_by_a_disk_that_has_been_away_since() {
+fn ack_from_a_disk_that_has_since_detached_does_not_complete_a_write() {
     for seed in 0..8 {
         let mut story = both(Profile::plain(seed, 16));
         let writes = stall_while_the_other_disk_goes_and_comes(&mut story, true);
@@ -258,7 +258,7 @@ fn a_write_is_not_answered_by_a_disk_that_has_been_away_since() {
 
 /// The node abandons its attach, and with it the connection. This is not a conflict, so it reconnects.
 #[test]
-fn a_primary_that_parts_over_an_old_disk_connects_again() {
+fn primary_reconnects_after_abandoning_the_attach_of_a_stale_disk() {
     let mut story = both(Profile::plain(0, 16));
     stall_while_the_other_disk_goes_and_comes(&mut story, false);
     // Its flush of the first node's writes is still under way when it gives the disk up.

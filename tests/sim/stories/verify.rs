@@ -39,7 +39,7 @@ impl Story {
 
 /// The Secondary's disk is silently corrupted. Either node may start the verify.
 #[test]
-fn what_a_disk_has_changed_by_itself_is_found_and_repaired_from_the_primary() {
+fn verify_finds_silent_corruption_and_resync_repairs_it() {
     let planted = BTreeSet::from([1, 2, 3, 100, 2000]);
     for seed in 300..306 {
         let mut story = Story::serving(with_a_digest(seed));
@@ -75,7 +75,7 @@ fn what_a_disk_has_changed_by_itself_is_found_and_repaired_from_the_primary() {
 
 /// Applications write at, ahead of and behind the verify position. None of those writes may count as a difference.
 #[test]
-fn writes_on_their_way_are_no_differences() {
+fn verify_does_not_mark_writes_in_flight() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
     for seed in 310..328 {
         let mut profile = with_a_digest(seed);
@@ -103,7 +103,7 @@ fn writes_on_their_way_are_no_differences() {
 
 /// The connection is cut halfway, and the next verify resumes from there.
 #[test]
-fn a_verify_that_is_cut_off_goes_on() {
+fn interrupted_verify_resumes_where_it_stopped() {
     for seed in 330..334 {
         let mut story = Story::serving(with_a_digest(seed));
         let source = (seed % 2) as usize;

@@ -34,7 +34,7 @@ fn an_epoch_of_a_disk_that_is_being_detached_is_flushed_before_it_is_confirmed()
 
 /// A node with a stalled disk must not buffer the whole replication stream in memory.
 #[test]
-fn a_secondary_with_a_slow_disk_stops_reading_and_goes_on() {
+fn secondary_with_a_stalled_disk_throttles_the_link_and_recovers() {
     let mut stopped = 0;
     for seed in 100..110 {
         let mut story = Story::serving(Profile::calm(seed, 64, true));
@@ -102,7 +102,7 @@ fn two_nodes_with_much_to_send_do_not_wait_for_each_other() {
 
 /// A diskless Primary flushes, and its peer loses power with acknowledged writes still in its cache.
 #[test]
-fn a_flush_means_what_it_says_although_the_only_disk_lost_power() {
+fn flush_of_a_diskless_primary_holds_after_the_peer_loses_power() {
     for (seed, protocol) in (300..324).step_by(3).flat_map(|seed| PROTOCOLS.map(|protocol| (seed, protocol))) {
         let mut profile = Profile::plain(seed, 16);
         profile.protocol = protocol;

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_is_of_the_same_round_and_a_miss_is_said() {
+    fn ratio_is_computed_per_round_and_a_missed_goal_is_marked() {
         let row = |goal| row("job", ("s", |it| *it), &[1.0, 9.0, 30.0], ("peer", &[2.0, 90.0, 10.0]), goal);
         assert_eq!(row(Goal::AtMost(0.5)), "| job | s | 9.00 | peer | 10.0 | 0.50 | ≤ 0.5 |");
         assert!(row(Goal::AtMost(0.4)).contains("missed") && row(Goal::AtLeast(0.6)).contains("missed"));

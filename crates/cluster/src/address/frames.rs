@@ -260,7 +260,7 @@ mod tests {
 
     /// Uses the receiver's check: with the checksum in place, all 16-bit words add up to all ones.
     #[test]
-    fn a_receiver_finds_the_sum_right() {
+    fn icmpv6_checksum_passes_the_receivers_check() {
         let [_, six] = addresses();
         for frame in [question(six, OURS), announcements(six, OURS, false).remove(0)] {
             let at = |offset| Ipv6Addr::from(bytes_at::<16>(&frame, offset).unwrap());
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn who_only_wants_to_talk_to_the_address_has_no_claim() {
+    fn ordinary_address_resolution_is_not_a_claim() {
         let [four, six] = addresses();
         let IpAddr::V4(target) = four else { unreachable!() };
         let asks = arp(THEIRS, REQUEST, (THEIRS, Ipv4Addr::new(192, 0, 2, 1)), (NOBODY, target));

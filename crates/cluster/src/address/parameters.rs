@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn both_languages_say_the_same() {
+    fn native_and_ipaddr2_parameters_parse_the_same() {
         let ours = [("address", "192.0.2.10/24"), ("interface", "eth0"), ("label", "web"), ("duplicate-check", "no")];
         let theirs =
             [("ip", "192.0.2.10"), ("cidr_netmask", "24"), ("nic", "eth0"), ("iflabel", "web"), ("nodad", "true")];
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_agent_only_switches_off_is_taken_and_what_it_switches_on_is_refused() {
+    fn unsupported_ipaddr2_features_are_refused_only_when_enabled() {
         let address = ("ip", "192.0.2.10");
         for idle in [("lvs_support", "false"), ("arp_count", "5"), ("mac", ""), ("unique_clone_address", "no")] {
             assert!(parse(&[address, idle]).is_ok(), "{idle:?}");

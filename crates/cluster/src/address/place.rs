@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_without_a_place_is_told_why() {
+    fn unassignable_address_gives_an_error_with_the_reason() {
         let check = |said: &[(&str, &str)], words: &str| {
             let error = place(said).unwrap_err();
             assert!(error.contains(words), "{said:?}: {error}");

@@ -84,7 +84,7 @@ fn word(action: &Action) -> String {
 }
 
 #[test]
-fn the_segment_is_asked_three_times_and_told_with_growing_pauses() {
+fn address_is_probed_three_times_then_announced_with_growing_pauses() {
     let mut story = Story::start(0, Lease::Permanent, Link::Up, false);
     let seen = story.run(80_000);
     let expected = [
@@ -105,7 +105,7 @@ fn the_segment_is_asked_three_times_and_told_with_growing_pauses() {
 }
 
 #[test]
-fn an_address_is_prolonged_while_the_lease_has_a_second_to_go_and_removed_with_it() {
+fn address_is_renewed_while_a_second_of_lease_is_left_and_removed_at_expiry() {
     let mut story = Story::start(0, until(2_000), Link::Up, true);
     let mut seen = story.run(5_000);
     seen.retain(|(_, what)| what != "announce");
@@ -127,7 +127,7 @@ fn an_address_is_prolonged_while_the_lease_has_a_second_to_go_and_removed_with_i
 }
 
 #[test]
-fn a_lease_that_is_short_is_waited_for_and_one_that_ends_is_a_failure() {
+fn start_waits_for_a_longer_lease_and_fails_if_it_expires() {
     let mut story = Story::start(0, until(900), Link::Up, true);
     assert_eq!(story.words(), "");
     story.tell(500, Event::Extended(at(1_600)));
@@ -140,7 +140,7 @@ fn a_lease_that_is_short_is_waited_for_and_one_that_ends_is_a_failure() {
 }
 
 #[test]
-fn what_is_held_for_good_stays_so() {
+fn permanent_address_ignores_lease_extensions() {
     let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
     story.words();
     assert_eq!(story.tell(10, Event::Extended(at(2_000))).words(), "");
@@ -148,7 +148,7 @@ fn what_is_held_for_good_stays_so() {
 }
 
 #[test]
-fn an_address_that_somebody_has_is_refused_by_the_name_of_his_card() {
+fn address_in_use_fails_the_start_and_names_the_other_mac() {
     for (is_holder, words) in
         [(true, "02:00:00:00:00:09 already uses it"), (false, "02:00:00:00:00:09 is also probing for it")]
     {
@@ -160,7 +160,7 @@ fn an_address_that_somebody_has_is_refused_by_the_name_of_his_card() {
 }
 
 #[test]
-fn who_uses_a_held_address_too_is_spoken_against_but_not_all_the_time() {
+fn address_conflict_is_defended_at_a_limited_rate() {
     let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
     story.words();
     let claim = Event::Claimed(Claim { by: OTHER, is_holder: true });
@@ -181,7 +181,7 @@ fn who_uses_a_held_address_too_is_spoken_against_but_not_all_the_time() {
 }
 
 #[test]
-fn a_link_that_comes_back_and_a_network_that_heals_are_told_again() {
+fn address_is_announced_again_after_link_up_or_a_healed_partition() {
     for link in [Link::NoCarrier, Link::Down] {
         let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
         story.tell(60_000, Event::Timer).tell(60_001, Event::Link(link));
@@ -198,7 +198,7 @@ fn a_link_that_comes_back_and_a_network_that_heals_are_told_again() {
 }
 
 #[test]
-fn a_process_that_was_stopped_gives_up_or_puts_back_what_the_kernel_has_removed() {
+fn suspended_process_restores_the_address_only_within_its_lease() {
     let mut story = Story::start(0, until(10_000), Link::Up, true);
     story.words();
     story.tell(4_000, Event::Timer);

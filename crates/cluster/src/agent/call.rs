@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_told_what_pacemaker_would_tell_it() {
+    fn ocf_environment_matches_pacemakers() {
         let once = "\
 OCF_EXIT_REASON_PREFIX=ocf-exit-reason:
 OCF_OUTPUT_FORMAT=text
@@ -125,7 +125,7 @@ OCF_RESOURCE_TYPE=nginx
     }
 
     #[test]
-    fn an_init_script_is_told_nothing() {
+    fn lsb_script_gets_no_ocf_environment() {
         assert_eq!(text(&call("lsb:nginx", 10)), "");
     }
 }

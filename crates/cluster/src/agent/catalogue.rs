@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_typed_is_held_to_what_its_agent_says() {
+    fn commands_are_validated_against_agent_metadata() {
         for (lines, is_refused, expected) in [
             ("resource create x gat", true, "did you mean ocf:heartbeat:gate?"),
             ("resource create x gate", true, "needs the parameter"),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_get_the_time_that_their_agent_advises_unless_somebody_says_another() {
+    fn operations_get_the_advised_timeout_unless_one_is_configured() {
         let check = |lines: &str, expected: &[&str]| {
             let found = typed(lines);
             assert_eq!(

@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_describes_itself() {
+    fn metadata_is_parsed_from_xml() {
         let metadata = Metadata::parse(TEXT).unwrap();
         assert_eq!((metadata.name.as_str(), metadata.summary.as_str()), ("gate", "Gates"));
         assert_eq!(metadata.description, "Opens a gate & closes it.\n\nNothing more.");
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_metadata_is_refused() {
+    fn invalid_metadata_is_refused() {
         for text in ["", "usage: gate start|stop", "<a/>", "<resource-agent", "<resource-agent name='a'></b>"] {
             assert!(Metadata::parse(text).is_err(), "{text}");
         }

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_the_right_form() {
+    fn invalid_agent_name_is_refused_with_the_expected_form() {
         let cases = [
             ("IPaddr2", "no built-in agent"),
             ("ocf:IPaddr2", "ocf:PROVIDER:TYPE"),

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn built_in_kinds_are_judged_like_others() {
+    fn built_in_agent_parameters_are_validated_against_metadata() {
         let judged = |kind, pairs: &[(&str, &str)]| {
             let parameters: BTreeMap<String, String> =
                 pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();

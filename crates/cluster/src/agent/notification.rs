@@ -147,7 +147,7 @@ mod tests {
     use crate::plan::{Action, Fate, Place};
 
     #[test]
-    fn a_move_of_the_promoted_instance_is_told_in_full() {
+    fn moving_the_promoted_role_sets_all_notification_variables() {
         let fate = |node: &str, before, after| Fate {
             service: "db".into(),
             before: Place { nodes: vec![node.into()], role: before },

@@ -55,7 +55,7 @@ fn check(news: &News, expected: &str) {
 }
 
 #[test]
-fn nodes_and_fencing_are_told_of_as_pacemaker_does() {
+fn node_and_fencing_alerts_have_pacemakers_variables() {
     let fencing = |stage| Entry::Fencing(Fencing { node: "a".into(), by: "b".into(), at: Moment(5), stage });
     let all = [
         joined("a", 1),
@@ -91,7 +91,7 @@ fn nodes_and_fencing_are_told_of_as_pacemaker_does() {
 }
 
 #[test]
-fn results_are_told_of_but_not_what_a_first_look_expects() {
+fn operation_results_cause_alerts_except_expected_probe_results() {
     let result = |operation: &str, interval: u64, found: Option<u8>, expected: u8| {
         let record = Record {
             call: 1,
@@ -119,7 +119,7 @@ fn results_are_told_of_but_not_what_a_first_look_expects() {
 }
 
 #[test]
-fn an_alert_is_called_for_each_recipient_and_only_for_what_it_wants() {
+fn alert_runs_once_per_recipient_and_only_for_selected_kinds() {
     let mut muted = alert("muted", &ALL, &[]);
     muted.is_enabled = false;
     let mut mail = alert("mail", &[AlertKind::Nodes], &["x@example.org", "y@example.org"]);
@@ -148,7 +148,7 @@ fn an_alert_is_called_for_each_recipient_and_only_for_what_it_wants() {
 }
 
 #[test]
-fn who_was_away_does_not_tell_of_what_happened_meanwhile() {
+fn rejoined_node_sends_no_alerts_for_events_during_its_absence() {
     let told = |entries: &[Entry], counter: u64, seen: u64| {
         let state = state(entries);
         let fresh = fresh(&state, "a", start(counter), seen);

@@ -10,7 +10,7 @@ fn refusal(configuration: &str) -> String {
 }
 
 #[test]
-fn what_is_not_supported_is_refused_by_name() {
+fn unsupported_cib_feature_is_refused_by_name() {
     let cases = [
         ("<resources><bundle id='b'/></resources>", "line 3: <bundle> \"b\" is not supported"),
         (
@@ -61,7 +61,7 @@ fn a_document_of_another_kind_is_refused() {
 }
 
 #[test]
-fn a_template_says_what_a_primitive_does_not() {
+fn template_supplies_settings_that_the_primitive_lacks() {
     let text = "<cib><configuration><crm_config><cluster_property_set id='o'>\
                 <nvpair name='stonith-enabled' value='false'/></cluster_property_set></crm_config><resources>\
                 <template id='t' class='ocf' provider='heartbeat' type='VirtualDomain'>\
@@ -84,7 +84,7 @@ fn a_template_says_what_a_primitive_does_not() {
 
 /// The expected precedence is that of `crm_simulate`.
 #[test]
-fn a_template_counts_less_than_a_primitive_and_more_than_its_group() {
+fn primitive_overrides_template_and_template_overrides_group() {
     let set =
         |tag: &str, name: &str, value: &str| format!("<{tag} id='s'><nvpair name='{name}' value='{value}'/></{tag}>");
     let said = |value: &str| set("instance_attributes", "fake", value) + &set("meta_attributes", "priority", value);

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_know_their_lines() {
+    fn parsed_elements_have_line_numbers() {
         let root =
             Element::parse("<?xml version=\"1.0\"?>\n<cib a=\"1 &lt; 2\">\n\n  <x/>\n  <y><z/></y></cib>").unwrap();
         assert_eq!(root.attribute("a"), Some("1 < 2"));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_document_is_refused() {
+    fn malformed_or_too_deep_xml_is_refused() {
         for text in ["", "<a>", "</a>", "<a/><b/>", "<a b=c/>", "words", "<a x=\"&nothing;\"/>"] {
             assert!(Element::parse(text).is_err(), "{text}");
         }

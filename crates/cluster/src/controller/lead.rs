@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_that_could_have_heard_a_node_takes_it_for_lost() {
+    fn leader_does_not_count_its_own_outage_towards_a_heartbeat_timeout() {
         let times = || (0..50).map(|look| look * 100);
         assert_eq!(lost_at(times().map(|at| (at, at > 200))), Some(1000));
         assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "it was cut off");

@@ -194,7 +194,7 @@ mod tests {
     /// The peer was lost after its resync but before it joined the in-sync set, so the holder started its own
     /// generation.
     #[test]
-    fn a_disk_that_went_on_from_what_the_record_names_is_the_one_that_counts() {
+    fn disk_descended_from_a_recorded_generation_matches_the_record() {
         let record = |current, parents: &[u64]| {
             let fork = Fork { current, parents: parents.to_vec() };
             Record { generations: BTreeMap::from([(0, fork)]), ..Record::default() }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_being_written_to_is_not_taken_for_another_one() {
+    fn facts_are_not_settled_while_a_generation_is_being_written() {
         let facts = |generation, is_consistent| {
             let volume = Volume { generation, is_consistent, ..Volume::default() };
             Facts { volumes: BTreeMap::from([(0, volume)]), ..Facts::default() }

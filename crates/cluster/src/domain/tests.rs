@@ -198,7 +198,7 @@ fn domain(flags: &str, up: &str, expected: &str, events: &[(&str, &str)]) {
 }
 
 #[test]
-fn ordered_and_restricted_it_goes_to_the_best_member() {
+fn ordered_restricted_domain_uses_the_best_member() {
     domain(
         "ordered restricted failback a:1 b:2 c:3",
         "cdef",
@@ -208,7 +208,7 @@ fn ordered_and_restricted_it_goes_to_the_best_member() {
 }
 
 #[test]
-fn ordered_and_restricted_without_failback_it_stays_until_its_node_fails() {
+fn ordered_restricted_nofailback_domain_moves_only_on_node_failure() {
     domain(
         "ordered restricted nofailback a:1 b:2 c:3",
         "cdef",
@@ -218,7 +218,7 @@ fn ordered_and_restricted_without_failback_it_stays_until_its_node_fails() {
 }
 
 #[test]
-fn unordered_and_restricted_it_runs_on_any_member_and_stays() {
+fn unordered_restricted_domain_uses_any_member_without_moving() {
     domain(
         "restricted failback a b c",
         "cde",
@@ -228,7 +228,7 @@ fn unordered_and_restricted_it_runs_on_any_member_and_stays() {
 }
 
 #[test]
-fn ordered_and_unrestricted_it_leaves_the_domain_only_as_a_last_resort() {
+fn ordered_unrestricted_domain_uses_other_nodes_as_a_last_resort() {
     domain(
         "ordered failback a:1 b:2 c:3",
         "bde",
@@ -238,7 +238,7 @@ fn ordered_and_unrestricted_it_leaves_the_domain_only_as_a_last_resort() {
 }
 
 #[test]
-fn ordered_and_unrestricted_without_failback_it_stays() {
+fn ordered_unrestricted_nofailback_domain_does_not_move_back() {
     domain("ordered nofailback a:1 b:2 c:3", "bde", "b", &[("+a", "b"), ("-b", "a"), ("+b", "a")]);
 }
 
@@ -302,7 +302,7 @@ fn after_three_restarts_in_five_minutes_the_fourth_failure_relocates() {
 }
 
 #[test]
-fn a_relocation_tries_everyone_and_ends_at_home() {
+fn failed_relocation_tries_every_node_then_returns_to_the_original() {
     let mut world = World::new("abc", SERVICE);
     world.log.clear();
     world.broken = vec![("s", "start", "b"), ("s", "start", "c")];
@@ -381,7 +381,7 @@ fn a_frozen_service_is_left_alone_whatever_happens() {
 }
 
 #[test]
-fn what_is_stopped_or_does_not_begin_waits_for_its_event() {
+fn node_change_ends_a_stop_and_new_quorum_reapplies_autostart() {
     let mut world = World::new("ab", SERVICE);
     world.operate(Operation::Stop, "s", None).unwrap();
     assert_eq!(world.state("s"), State::Stopped);
@@ -399,7 +399,7 @@ fn what_is_stopped_or_does_not_begin_waits_for_its_event() {
 }
 
 #[test]
-fn autostart_has_the_last_word_over_a_template() {
+fn autostart_overrides_a_templates_target_role() {
     for (role, autostart, expected) in [("Started", false, State::Disabled), ("Stopped", true, State::Started)] {
         let words = format!(
             "resource template create t Dummy meta target-role={role}\nresource create s @t\nservice update s autostart={autostart}\n"
@@ -412,7 +412,7 @@ fn autostart_has_the_last_word_over_a_template() {
 }
 
 #[test]
-fn an_exclusive_service_shares_its_node_with_nobody() {
+fn exclusive_service_runs_alone_on_its_node() {
     let mut world = World::new("abc", &format!("{SERVICE}service update s exclusive=true\n"));
     world.type_in("resource create t Dummy op monitor interval=10s\nresource create u Dummy op monitor interval=10s\n");
     let home = world.home("s");
@@ -457,7 +457,7 @@ fn an_independent_branch_recovers_alone() {
 }
 
 #[test]
-fn a_service_goes_on_without_what_is_not_critical() {
+fn service_keeps_running_without_a_failed_non_critical_branch() {
     let mut world = World::new("ab", &format!("{TREE}service tree g web ip fs child:non-critical\n"));
     world.broken = vec![("child", "start", "*")];
     world.log.clear();
@@ -466,7 +466,7 @@ fn a_service_goes_on_without_what_is_not_critical() {
 }
 
 #[test]
-fn what_is_restarted_comes_back_where_it_was_and_starts_nowhere_else() {
+fn restart_starts_the_service_only_on_its_original_node() {
     for (shape, node) in [("", None), ("", Some("b")), ("clone clone-max=1", Some("b")), ("--group g", None)] {
         let mut world =
             World::new("b", &format!("resource defaults resource-stickiness=1\nresource create s Dummy {shape}"));

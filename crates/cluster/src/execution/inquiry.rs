@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_leader_waits_for_what_is_under_way() {
+    fn new_leader_waits_for_operations_in_flight() {
         let now = Instant::from_nanos(0);
         let mut inquiry = Inquiry::new(now, ["a".into(), "b".into(), "c".into()]);
         assert_eq!(inquiry.ask(now), ["a", "b", "c"]);

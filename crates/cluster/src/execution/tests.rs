@@ -245,7 +245,7 @@ impl World {
 }
 
 #[test]
-fn a_cluster_comes_to_rest_with_everything_where_it_belongs() {
+fn cluster_converges_to_the_configured_state_after_faults_end() {
     for seed in 1..60 {
         let mut world = World::new(seed);
         for _ in 0..600 {

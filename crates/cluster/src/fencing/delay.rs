@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_there_makes_a_node_worth_keeping() {
+    fn node_priority_is_the_sum_of_its_services_priorities() {
         let primitive = |id: &str, priority: Option<i64>| Service {
             id: id.into(),
             meta: Meta { priority: priority.map(Score::new), ..Meta::default() },
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_fills_the_room_between_base_and_max() {
+    fn random_delay_lies_between_base_and_max() {
         let seconds = Duration::from_secs;
         let delays = Delays { base: seconds(2), base_for: [("b".to_owned(), seconds(9))].into(), max: seconds(5) };
         let all: Vec<Duration> = (0..200).map(|chance| delays.before("a", chance)).collect();

@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_told_what_it_knows() {
+    fn agent_input_uses_the_parameter_names_from_its_metadata() {
         let device = device(&[
             ("ipaddr", "192.0.2.1"),
             ("password", "@/etc/secret"),
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plug_that_was_named_stays() {
+    fn configured_plug_is_not_replaced_by_the_node_name() {
         let told =
             |parameters: &[(&str, &str)]| device(parameters).unwrap().input(Verb::Off, Some("n1"), None).to_string();
         assert_eq!(told(&[("port", "7")]), "action=off nodename=n1 plug=7");
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_what_would_make_sense() {
+    fn invalid_device_option_is_refused_with_the_allowed_values() {
         for (name, value, words) in [
             ("pcmk_host_chck", "none", "there is no option pcmk_host_chck"),
             ("pcmk_off_tmeout", "1", "there is no option pcmk_off_tmeout"),
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_cuts_the_power_ends_a_run() {
+    fn only_power_fence_devices_count_as_stopping_a_node() {
         let with = |parameters: &[(&str, &str)], agent: &str| {
             Device { agent: agent.into(), ..device(parameters).unwrap() }.ends_the_run()
         };

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_pair_is_none() {
+    fn incomplete_host_map_entry_is_refused() {
         for text in ["a", "a:", ":1", "a:1;b"] {
             assert_eq!(pairs(text), None, "{text}");
         }

@@ -193,7 +193,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_no_metadata_is_refused() {
+    fn invalid_metadata_is_refused() {
         for text in
             ["", "usage: fence_x", "<a/>", "<resource-agent name=\"x\"/>", "<resource-agent><action></resource-agent>"]
         {

@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_does_not_go_deeper_than_the_stack() {
+    fn matching_does_not_overflow_the_stack() {
         let (empty, name) = ("()".repeat(120), "a".repeat(LENGTH_MAX));
         assert!(!Pattern::parse(&format!("^({empty}a)*b")).unwrap().matches(&name));
         assert!(Pattern::parse("^(a|b)*$").unwrap().matches(&name));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused_with_its_place() {
+    fn invalid_pattern_is_refused_with_its_position() {
         for (pattern, words) in [
             ("[a", "character 3: the bracket is not closed"),
             ("(a", "character 3: the parenthesis is not closed"),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greedy_expression_does_not_hold_the_cluster_up() {
+    fn catastrophic_backtracking_is_cut_off() {
         assert!(!Pattern::parse("(a*)*(a*)*(a*)*b").unwrap().matches(&"a".repeat(60)));
     }
 }

@@ -277,7 +277,7 @@ mod tests {
     const START: Incarnation = Incarnation { counter: 7, random: 0x0102 };
 
     #[test]
-    fn blocks_come_back_as_they_were() {
+    fn blocks_round_trip() {
         let directory = Directory { disk: 9, names: vec!["n1".into(), "n2".into()] };
         assert_eq!(Directory::decode(&directory.encode().unwrap()), Ok(directory.clone()));
         assert_eq!((directory.order_block("n2"), directory.order_block("n3")), (Some(4), None));
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_written_torn_or_of_others_is_told_apart() {
+    fn blank_torn_and_foreign_blocks_are_distinguished() {
         let mut block = Life { incarnation: START, beat: 3, patience_ms: 1, watchdog_ms: 2, taken: 0 }.encode();
         assert_eq!(Order::decode(&block), Err(SlotError::Contents));
         block[40] ^= 1;

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reboot_is_done_so_that_it_can_be_asked_for() {
+    fn reboot_is_split_into_off_and_status_where_possible() {
         let all = ["on", "off", "reboot", "status"];
         let (a, b) = (device("a", &all, None), device("b", &all, None));
         check(&[&a], Wish::Reboot, "a off, a status");
@@ -128,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn who_is_put_out_is_not_let_in_by_others() {
+    fn unfencing_device_does_not_switch_the_fenced_node_on() {
         let fabric = Device { provides_unfencing: true, ..device("a", &["on", "off", "reboot"], None) };
         check(&[&fabric], Wish::Reboot, "a off");
         assert!(!returns(&fabric, Wish::Reboot, Verb::Off));
     }
 
     #[test]
-    fn who_is_to_stay_off_stays_off() {
+    fn reboot_mapped_to_off_is_verified_as_powered_off() {
         let device = device("a", &["on", "off", "reboot", "status"], Some("off"));
         let steps = plan(&[&device], Wish::Reboot);
         assert_eq!(steps[0].task, Task::Shoot(Verb::Reboot));

@@ -189,7 +189,7 @@ fn check(devices: &[(&str, Manner)], levels: &str, calls: &str, last: &str) -> W
 }
 
 #[test]
-fn a_node_is_off_before_anybody_says_so_and_on_again_afterwards() {
+fn reboot_is_confirmed_while_the_node_is_off_and_then_powers_it_on() {
     let world = check(&[("a", Manner::Works)], "", "a off, a status, a on", "n2 is fenced, confirmed by a");
     assert!(world.confirmations()[0].ends_the_run);
     let lines = world.fencing.history_lines(world.now).join("\n");
@@ -207,7 +207,7 @@ fn two_power_supplies_are_off_together() {
 }
 
 #[test]
-fn the_next_level_has_its_turn_when_one_fails_lies_or_hangs() {
+fn next_level_is_tried_after_a_failure_false_success_or_timeout() {
     let b = ("b", Manner::Works);
     check(&[("a", Manner::Fails), b], "a,b", "a off, a off, b off, b status, b on, a on, a on", "confirmed by b");
     check(&[("a", Manner::Hangs), b], "", "a off, b off, b status, b on, a on", "confirmed by b");
@@ -222,7 +222,7 @@ fn the_next_level_has_its_turn_when_one_fails_lies_or_hangs() {
 }
 
 #[test]
-fn all_levels_are_tried_again_until_it_is_hopeless() {
+fn all_levels_are_retried_up_to_the_limit() {
     let calls = "a off, a off, a off, a off";
     let world =
         check(&[("a", Manner::Fails)], "", calls, "attempt 2, the last one): level 1, a off: exit code 1: it hurts");
@@ -233,7 +233,7 @@ fn all_levels_are_tried_again_until_it_is_hopeless() {
 }
 
 #[test]
-fn who_can_do_nothing_else_tries_for_ever() {
+fn persistent_request_is_retried_until_it_succeeds() {
     let mut world = World::new(&[("a", Manner::Fails)], "");
     world.tell(Event::Requested(Request { is_persistent: true, ..request(Wish::Off) }));
     let hour = world.now + Duration::from_secs(3600);
@@ -246,7 +246,7 @@ fn who_can_do_nothing_else_tries_for_ever() {
 
 /// The peer is back, and the switch is repaired later.
 #[test]
-fn what_is_withdrawn_after_a_shot_is_not_tried_for_ever() {
+fn withdrawn_persistent_request_is_not_retried() {
     let mut world = World::new(&[("a", Manner::Fails)], "");
     let request = Request { is_persistent: true, ..request(Wish::Off) };
     for event in [Event::Requested(request.clone()), Event::Withdrawn { node: request.node }] {
@@ -260,7 +260,7 @@ fn what_is_withdrawn_after_a_shot_is_not_tried_for_ever() {
 }
 
 #[test]
-fn who_wants_the_same_waits_for_the_same() {
+fn concurrent_requests_for_one_node_are_merged() {
     let mut world = World::new(&[("a", Manner::Works)], "");
     world.tell(Event::Requested(request(Wish::Reboot)));
     world.tell(Event::Requested(Request { by: "n3".into(), ..request(Wish::Reboot) }));
@@ -272,7 +272,7 @@ fn who_wants_the_same_waits_for_the_same() {
 }
 
 #[test]
-fn a_confirmation_dies_when_a_later_start_is_heard() {
+fn confirmation_is_removed_when_a_later_incarnation_is_seen() {
     let mut world = World::new(&[("a", Manner::Works)], "");
     world.tell(Event::Requested(request(Wish::Reboot)));
     world.settle();
@@ -317,7 +317,7 @@ fn an_operator_types_the_name_of_a_node_that_is_off() {
 }
 
 #[test]
-fn what_has_not_begun_can_be_withdrawn() {
+fn request_can_be_withdrawn_only_before_a_device_acts() {
     let mut world = World::new(&[("a", Manner::Works)], "");
     let wait = Duration::from_secs(10);
     world.tell(Event::Requested(Request { wait, ..request(Wish::Reboot) }));
@@ -335,7 +335,7 @@ fn what_has_not_begun_can_be_withdrawn() {
 }
 
 #[test]
-fn devices_are_asked_whom_they_know() {
+fn devices_are_queried_for_their_target_nodes() {
     let mut world = World::new(&[("a", Manner::Works), ("b", Manner::Works), ("c", Manner::Works)], "");
     let devices =
         vec![device("a", &[]), device("b", &[("pcmk_host_check", "status")]), device("c", &[("pcmk_host_list", "n3")])];

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_levels_that_name_a_node_count_before_others() {
+    fn levels_by_node_name_take_precedence_over_pattern_and_attribute() {
         let levels = [
             level("2", "n1", "pdu1,pdu2"),
             level("1", "n1", "bmc1"),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_makes_no_sense_is_refused() {
+    fn invalid_level_is_refused() {
         let refused = |index: &str, target: &str, devices: &str| {
             Level::read(index, target, &[devices.to_owned()]).unwrap_err().to_string()
         };

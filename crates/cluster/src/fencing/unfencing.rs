@@ -58,7 +58,7 @@ mod tests {
     use crate::{effective, schedule};
 
     #[test]
-    fn nothing_starts_on_a_node_before_it_is_let_in() {
+    fn nothing_starts_on_a_node_before_it_is_unfenced() {
         let mut state = effective::tests::state(
             "stonith create disk fence_scsi pcmk_host_list=a meta provides=unfencing\n\
              constraint location disk avoids a\nresource create web Dummy\nconstraint location web prefers a=50",

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lent_for_longer_than_a_lease_after_a_majority_was_heard() {
+    fn addresses_stay_at_most_one_lease_after_the_last_majority_contact() {
         let at = |milliseconds| Instant::default() + Duration::from_millis(milliseconds);
         for (now, until) in [(0, 1125), (300, 1425), (375, 1500), (570, 1500)] {
             assert_eq!(Timing::ORDINARY.lent_until(at(now), at(0)), at(until));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_waits_longer_than_any_clock_is_wrong() {
+    fn successor_wait_covers_the_worst_clock_drift() {
         let wait = Timing::ORDINARY.wait().as_secs_f64();
         assert!(wait / 1.1 > Timing::ORDINARY.lease().as_secs_f64() / 0.9);
     }

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_speaks_for_a_node_is_said() {
+    fn why_lists_node_scores_reasons_and_colocations() {
         let text = "node add a\nnode add b\nproperty set stonith-enabled=false\nresource create db systemd:db\n\
                     resource create web systemd:nginx\nconstraint location web prefers a=50\n\
                     constraint colocation add web with db\nnode standby b\n";

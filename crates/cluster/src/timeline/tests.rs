@@ -72,7 +72,7 @@ fn lost(node: &str) -> Report {
 }
 
 #[test]
-fn a_fail_over_is_a_story_with_an_end() {
+fn failover_has_begin_and_success_events() {
     let mut story = Story::of(&["a", "b"]);
     for call in ["start data on a", "start data on b", "promote data on a", "monitor data on a", "start shop on a"] {
         story.ends(call);
@@ -105,7 +105,7 @@ fn a_fail_over_is_a_story_with_an_end() {
 }
 
 #[test]
-fn what_only_looks_is_not_told_and_what_fails_is() {
+fn failures_and_role_changes_add_events_but_probes_and_monitors_do_not() {
     let mut story = Story::of(&["a", "b"]);
     for call in ["probe web on a: 7", "start web on a", "monitor web on a", "notify web on a"] {
         story.ends(call);
@@ -151,7 +151,7 @@ fn a_node_without_services_is_only_lost() {
 }
 
 #[test]
-fn the_story_is_bounded_and_survives_a_snapshot() {
+fn timeline_is_bounded_and_survives_a_snapshot() {
     let mut story = Story::of(&["a"]);
     for _ in 0..HAPPENINGS_MAX {
         story.ends("start web on a");
@@ -169,7 +169,7 @@ fn the_story_is_bounded_and_survives_a_snapshot() {
 }
 
 #[test]
-fn causes_lead_from_what_was_done_back_to_what_was_noticed() {
+fn each_event_links_to_its_cause() {
     let mut story = Story::of(&["a", "b"]);
     for call in ["start web on a", "monitor web on a: 7", "stop web on a", "start web on a", "stop web on a: 1"] {
         story.ends(call);

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn recipes_of_guides_are_dangerous_and_can_be_cured() {
+    fn risky_configurations_are_reported_and_their_fixes_work() {
         check("resource create web Dummy", &[]);
         check("stonith create ipmi fence_ipmilan password=@/etc/shimai/bmc", &[]);
         check("stonith create pdu fence_apc_snmp community=private", &["SECRET"]);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_device_nothing_can_be_fenced() {
+    fn fencing_without_a_device_is_reported() {
         let found = hazards(&replace(&Configuration::default(), "resource create web Dummy").unwrap().configuration);
         assert_eq!(found[0].id, "FENCE-NO-DEVICE");
     }

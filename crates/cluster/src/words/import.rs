@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_cluster_has_saved_replaces_what_another_one_has() {
+    fn saved_configuration_replaces_that_of_another_cluster() {
         let more = "domain remove west\nproperty set batch-limit=3\nalert update mail options a=b meta kinds=nodes";
         let saved = load(&Configuration::default(), &format!("{}{more}", table::SAMPLE)).unwrap().configuration;
         for text in [render(&saved).join("\n"), cib::write(&saved)] {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_reaches_a_cluster_and_leaves_the_rest_alone() {
+    fn importing_a_cib_template_adds_only_it_and_its_resource() {
         let text = r#"<configuration><resources><template id="t" class="ocf" provider="heartbeat" type="nginx"/>
             <primitive id="web" template="t"/></resources></configuration>"#;
         let added = difference(&cluster(), &import(&cluster(), text, false).unwrap().configuration);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_that_a_cluster_cannot_keep_is_written_out() {
+    fn unsupported_template_is_merged_into_its_resources() {
         let set = |rule: &str, value: &str| {
             format!(
                 "<instance_attributes id='i'>{rule}<nvpair id='n' name='port' value='{value}'/></instance_attributes>"
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_come_back_from_a_cib_but_for_resources_that_a_policy_has_changed() {
+    fn cib_round_trip_keeps_templates_except_for_resources_with_a_policy() {
         let text = "resource template create t Dummy a=1 op stop timeout=1min meta priority=1\nresource utilization t cpu=1\n\
                     resource create x @t a=2 op monitor interval=3s --group g\nresource create y @t clone";
         let saved = load(&cluster(), text).unwrap().configuration;
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_command_can_say_is_not_lost_in_silence() {
+    fn cib_option_without_a_command_is_refused() {
         let loose = "<meta_attributes id='m'><nvpair id='n' name='collocated' value='false'/></meta_attributes>";
         for (meta, tie, why) in [
             (loose, "", "g has the unsupported option `collocated`"),
@@ -256,13 +256,13 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_several_lines_comes_back() {
+    fn multi_line_value_survives_save_and_load() {
         let saved = import(&cluster(), "resource create x exec monitor='true\nfalse'", false).unwrap().configuration;
         assert_eq!(import(&cluster(), &render(&saved).join("\n"), true).unwrap().configuration, saved);
     }
 
     #[test]
-    fn what_cannot_be_loaded_says_why() {
+    fn invalid_file_is_refused_with_a_reason() {
         for (text, why) in [
             ("# nothing\n", "no command"),
             ("node add z", "z is not a node"),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_a_file_stands_in_no_history() {
+    fn loaded_file_text_is_omitted_from_displayed_commands() {
         assert_eq!(without_secret_words(&["load".into(), format!("{TEXT}a password=b")]), ["load"]);
     }
 }

@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_they_are_written() {
+    fn durations_round_trip_through_text() {
         for (milliseconds, text) in [(0, "0s"), (1, "1ms"), (1500, "1500ms"), (90_000, "90s"), (7_200_000, "2h")] {
             let value = Duration::from_millis(milliseconds);
             assert_eq!((duration(value).as_str(), values::duration(text)), (text, Some(value)));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_quoted_only_where_a_shell_would_read_more_into_them() {
+    fn arguments_are_quoted_only_if_the_shell_needs_it() {
         let cases = [
             ("ip=192.0.2.1", "ip=192.0.2.1"),
             ("options=a b", "options='a b'"),

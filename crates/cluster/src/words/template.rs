@@ -108,7 +108,7 @@ resource create other Dummy";
     }
 
     #[test]
-    fn what_is_typed_is_kept_apart_from_what_is_inherited() {
+    fn own_settings_are_stored_separately_from_inherited_ones() {
         for (lines, expected) in [
             ("resource create x @site", "resource create x @site"),
             ("resource create x @site --disabled", "resource create x @site meta target-role=Stopped"),
@@ -143,7 +143,7 @@ resource create other Dummy";
     }
 
     #[test]
-    fn what_a_change_reaches_is_said() {
+    fn template_changes_give_hints_about_affected_resources() {
         let restarted =
             |id| format!("{id} will be restarted where it is running, or reloaded if its agent supports that");
         assert_eq!(typed("resource template update site port=8080").hints, [restarted("one")]);
@@ -156,7 +156,7 @@ resource create other Dummy";
     }
 
     #[test]
-    fn templates_are_shown_with_who_uses_them_and_what_these_inherit() {
+    fn template_listing_shows_users_and_inherited_settings() {
         let site = "resource template create site ocf:heartbeat:apache password='********' port=80 op monitor interval=10s \
                     meta priority=5";
         assert_eq!(said("resource template list"), "site (ocf:heartbeat:apache): used by one, two");
@@ -168,7 +168,7 @@ resource create other Dummy";
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_template_commands_are_refused() {
         for (line, expected) in [
             ("resource create x @sight", "\"sight\" is not a valid template"),
             ("resource create site Dummy", "a template \"site\" already exists"),

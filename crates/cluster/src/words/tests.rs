@@ -47,7 +47,7 @@ fn every_example_of_the_table_works() {
 }
 
 #[test]
-fn other_words_name_commands_that_exist() {
+fn aliases_refer_to_existing_commands() {
     for (alias, path) in table::ALIASES.iter().chain(table::ALONE) {
         assert!(VERBS.iter().any(|verb| verb.path == *path), "{alias} -> {path}");
         assert!(VERBS.iter().all(|verb| verb.path != *alias), "{alias} is a command itself");
@@ -55,13 +55,13 @@ fn other_words_name_commands_that_exist() {
 }
 
 #[test]
-fn the_manual_is_what_the_program_says() {
+fn command_reference_page_matches_generated_manual() {
     let page = include_str!("../../../../docs/reference/cluster-commands.md");
     assert_eq!(page, manual(), "regenerate it: shimai help --page > docs/reference/cluster-commands.md");
 }
 
 #[test]
-fn resources_are_made_with_all_that_belongs_to_them() {
+fn resource_create_parses_parameters_operations_and_placement() {
     check(
         "resource create vip IPaddr2 ip=192.0.2.1 op monitor interval=30s meta migration-threshold=3 --group shop",
         &[
@@ -95,7 +95,7 @@ fn resources_are_made_with_all_that_belongs_to_them() {
 }
 
 #[test]
-fn a_resource_is_made_with_what_it_needs() {
+fn resource_create_with_adds_colocation_and_order() {
     check(
         "resource create x systemd:x --no-default-ops --with data",
         &[
@@ -121,7 +121,7 @@ fn a_resource_is_made_with_what_it_needs() {
 }
 
 #[test]
-fn resources_are_changed_where_they_stand() {
+fn resource_commands_edit_existing_resources_in_place() {
     check(
         "resource update web port=80 op monitor interval=5s meta priority=2",
         &[
@@ -171,7 +171,7 @@ fn resources_are_changed_where_they_stand() {
 }
 
 #[test]
-fn constraints_are_said_as_pcs_says_them() {
+fn constraints_accept_pcs_syntax() {
     let cases = [
         (
             "constraint location web prefers a=70 b",
@@ -215,7 +215,7 @@ fn constraints_are_said_as_pcs_says_them() {
 }
 
 #[test]
-fn conditions_are_said_as_pcs_says_them() {
+fn rule_conditions_accept_pcs_syntax() {
     let rule = |line: &str, expected: &str| {
         let line = format!("constraint location web rule {line}");
         check(&line, &[&format!("+ constraint location web rule id=location-web-rule {expected}")]);
@@ -244,7 +244,7 @@ fn conditions_are_said_as_pcs_says_them() {
 }
 
 #[test]
-fn many_resources_are_bound_at_once() {
+fn set_constraints_cover_several_resources() {
     check(
         "constraint order set data action=promote set web shop sequential=false require-all=false setoptions kind=Optional",
         &[
@@ -266,7 +266,7 @@ fn many_resources_are_bound_at_once() {
 }
 
 #[test]
-fn levels_of_fencing_name_nodes_and_devices() {
+fn fencing_levels_validate_their_targets_and_devices() {
     check("stonith level add 2 regexp%^a switch", &["+ stonith level add 2 'regexp%^a' switch"]);
     check(
         "stonith delete switch",
@@ -281,7 +281,7 @@ fn levels_of_fencing_name_nodes_and_devices() {
 }
 
 #[test]
-fn who_never_leaves_by_itself_is_moved_by_bans() {
+fn move_with_infinite_stickiness_bans_the_other_nodes() {
     let stays = edit(&sample(), &words("resource meta web resource-stickiness=INFINITY")).unwrap().configuration;
     let moved = edit(&stays, &words("resource move web b")).unwrap().configuration;
     let new: Vec<String> = moved.locations[1..].iter().map(|it| format!("{} {}", it.node, it.score)).collect();
@@ -290,14 +290,14 @@ fn who_never_leaves_by_itself_is_moved_by_bans() {
 }
 
 #[test]
-fn a_ban_says_how_long_it_lasts() {
+fn ban_hints_that_it_lasts_until_clear() {
     let change = edit(&sample(), &words("resource ban web a")).unwrap();
     assert_eq!(change.hints, ["the constraint cli-ban-web-on-a stays until `shimai resource clear web`"]);
     assert_eq!(edit(&change.configuration, &words("resource clear web")).unwrap().configuration, sample());
 }
 
 #[test]
-fn the_rest_is_said_in_its_own_words() {
+fn property_node_alert_and_service_commands_edit_the_configuration() {
     let cases = [
         (
             "property set no-quorum-policy=freeze batch-limit=5",
@@ -327,7 +327,7 @@ fn the_rest_is_said_in_its_own_words() {
 }
 
 #[test]
-fn what_is_to_be_done_is_a_wish() {
+fn admin_commands_parse_to_operations() {
     let wish = |line: &str| match read(&sample(), &words(line)) {
         Ok(Command::Wish(wish)) => wish,
         other => panic!("{line}: {other:?}"),
@@ -346,7 +346,7 @@ fn what_is_to_be_done_is_a_wish() {
 }
 
 #[test]
-fn several_lines_are_one_change_or_none() {
+fn load_fails_as_a_whole_and_names_the_line() {
     let text = "pcs property set stonith-enabled=false\n\nresource create x Dummy \\\n  op monitor interval=5s\nresource delete y\n";
     let error = load(&Configuration::default(), text).unwrap_err();
     assert_eq!(error.to_string(), "line 5: \"y\" is not a valid resource; the choices are x");
@@ -359,7 +359,7 @@ fn several_lines_are_one_change_or_none() {
 }
 
 #[test]
-fn secrets_are_hidden_and_known_again() {
+fn secrets_are_masked_on_show_and_restored_on_load() {
     let secret = edit(&sample(), &words("stonith update switch passwd=x passwd_script=/y")).unwrap().configuration;
     let Ok(Command::Show(text)) = read(&secret, &words("config show")) else { panic!("it shows") };
     assert!(text.contains("'passwd=********'") || text.contains("passwd='********'"), "{text}");
@@ -370,7 +370,7 @@ fn secrets_are_hidden_and_known_again() {
 }
 
 #[test]
-fn errors_name_the_word_and_what_could_stand_there() {
+fn errors_name_the_argument_and_the_valid_choices() {
     let cases = [
         ("resuorce create x y", "\"resuorce\" is not a valid command; did you mean \"resource\"?"),
         ("resource craete x y", "\"craete\" is not a valid command; did you mean \"create\"?"),
@@ -414,7 +414,7 @@ fn errors_name_the_word_and_what_could_stand_there() {
 }
 
 #[test]
-fn enabling_lets_run_what_is_disabled_around_it() {
+fn enabling_a_member_enables_its_disabled_group() {
     let off = edit(&sample(), &words("resource disable shop")).unwrap().configuration;
     assert_eq!(draft::find(&off.services, "shop").unwrap().meta.target_role, Some(Role::Stopped));
     let on = edit(&off, &words("resource enable files")).unwrap().configuration;

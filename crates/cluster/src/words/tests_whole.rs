@@ -406,7 +406,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_configuration_is_read_as_it_was_written(mut choices in choices()) {
+    fn configuration_round_trips_through_commands(mut choices in choices()) {
         let configuration = choices.configuration();
         prop_assert_eq!(check(&configuration), Ok(()));
         let text = render(&configuration).join("\n");
@@ -416,7 +416,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_is_typed_the_configuration_makes_sense(mut choices in choices()) {
+    fn random_commands_keep_the_configuration_valid(mut choices in choices()) {
         let mut configuration = choices.configuration();
         for _ in 0..12 {
             let words = nonsense(&mut choices, &configuration);
@@ -429,7 +429,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cib_says_what_the_configuration_says(mut choices in choices()) {
+    fn configuration_round_trips_through_a_cib(mut choices in choices()) {
         let mut configuration = choices.configuration();
         // Remove settings that a CIB cannot express, or that the parser ignores.
         (configuration.domains, configuration.policies) = (Vec::new(), BTreeMap::new());

@@ -115,7 +115,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn every_word_survives_its_quotes(word in "[ -~\u{e4}\n\r\t\u{1b}\u{9b}\u{202e}]{0,12}") {
+        fn any_argument_round_trips_through_quoting(word in "[ -~\u{e4}\n\r\t\u{1b}\u{9b}\u{202e}]{0,12}") {
             proptest::prop_assert_eq!(super::words(&quoted(&word)), Ok(vec![word]));
         }
     }

@@ -117,7 +117,7 @@ fn pair() -> (Descriptor, UnixStream) {
 }
 
 #[test]
-fn what_is_written_is_read_on_every_kind_of_file() {
+fn written_data_reads_back_on_every_kind_of_file() {
     on_each_backend(|subject| {
         for directory in [tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap()] {
             for direct in [false, true] {
@@ -156,7 +156,7 @@ fn more_pieces_than_one_call_takes_are_written_in_several() {
 }
 
 #[test]
-fn a_direct_file_refuses_what_is_not_aligned_and_gives_it_back() {
+fn unaligned_direct_io_is_refused_and_the_operation_returned() {
     on_each_backend(|subject| {
         let directory = tempfile::tempdir().unwrap();
         let (mut bench, file) = (Bench::new(subject), store(&directory, true));
@@ -189,7 +189,7 @@ fn a_direct_file_refuses_what_is_not_aligned_and_gives_it_back() {
 }
 
 #[test]
-fn a_read_beyond_the_end_says_how_far_it_came() {
+fn read_past_the_end_reports_the_bytes_transferred() {
     on_each_backend(|subject| {
         let directory = tempfile::tempdir().unwrap();
         for direct in [false, true] {
@@ -323,7 +323,7 @@ fn a_receive_scatters_headers_away_so_that_payloads_land_aligned() {
 }
 
 #[test]
-fn a_receive_without_the_ring_takes_what_is_there_and_waits_for_nothing() {
+fn receive_now_returns_pending_data_without_blocking() {
     let (socket, peer) = pair();
     let pool = BufferPool::new();
     let layout = || [(0, 8), (1, 4), (0, 8)].map(|(chunk, len)| Span { chunk, len }).to_vec();
@@ -352,7 +352,7 @@ fn a_receive_without_the_ring_takes_what_is_there_and_waits_for_nothing() {
 
 /// The kernel reports a socket error only once, so `receive_now` must return it.
 #[test]
-fn a_receive_without_the_ring_tells_that_the_connection_was_reset() {
+fn receive_now_reports_a_connection_reset() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let socket = Descriptor::from(OwnedFd::from(listener.accept().unwrap().0));
@@ -467,7 +467,7 @@ fn a_long_send_arrives_whole_over_tcp_that_the_ring_has_connected() {
 }
 
 #[test]
-fn a_connect_to_nobody_fails_and_one_without_an_answer_times_out() {
+fn connect_fails_on_a_closed_port_and_times_out_on_a_full_backlog() {
     on_each_backend(|subject| {
         let mut bench = Bench::new(subject);
         let options = tcp::StreamOptions::default();
@@ -695,7 +695,7 @@ fn without(what: &str) {
 }
 
 #[test]
-fn zeroes_go_on_by_the_next_means_where_one_is_refused() {
+fn write_zeroes_falls_back_when_a_method_is_unsupported() {
     let directory = tempfile::tempdir().unwrap();
     let file = store(&directory, false).descriptor().clone();
     for errno in [libc::EINVAL, libc::EOPNOTSUPP] {
@@ -715,7 +715,7 @@ fn zeroes_go_on_by_the_next_means_where_one_is_refused() {
 }
 
 #[test]
-fn a_quiet_send_ends_no_wait_hides_no_other_completion_and_leaves_whole() {
+fn quiet_send_delivers_all_bytes_without_ending_or_prolonging_a_wait() {
     on_each_backend(|subject| {
         use std::io::{Read, Write};
         // The send fits the socket buffer, fits partly, or finds it full.

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_asked_for_over_tls_whoever_has_signed_the_certificate() {
+    fn https_check_accepts_any_certificate() {
         let own = rcgen::generate_simple_self_signed(vec!["somebody.else".to_owned()]).unwrap();
         let key = rustls::pki_types::PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
         let provider = std::sync::Arc::clone(unjudged().unwrap().crypto_provider());

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_device_without_any_mark_is_blank() {
+    fn only_a_device_without_a_signature_is_blank() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let is_blank = || is_blank(file.path()).unwrap();
         assert!(!is_blank(), "nothing can be read");

@@ -91,7 +91,7 @@ case "$1" in
 esac"#;
 
 #[test]
-fn an_agent_lives_through_its_roles_and_finds_our_tools() {
+fn promotable_agent_changes_roles_and_finds_the_pacemaker_tools() {
     let bench = Bench::new();
     bench.install("agents/test/stateful", STATEFUL);
     let heard = bench.folder.path().join("heard");
@@ -115,7 +115,7 @@ fn an_agent_lives_through_its_roles_and_finds_our_tools() {
 }
 
 #[test]
-fn bad_agents_do_no_harm() {
+fn misbehaving_agents_give_bounded_results() {
     let bench = Bench::new();
     bench.install("agents/test/hangs", "trap '' TERM; echo ocf-exit-reason:waiting for a disk >&2; sleep 100 & wait");
     bench.install("agents/test/babbles", "head -c 300000 /dev/urandom; head -c 300000 /dev/urandom >&2; exit 1");
@@ -137,7 +137,7 @@ fn bad_agents_do_no_harm() {
 }
 
 #[test]
-fn what_a_killed_daemon_has_left_is_ended_and_its_servers_live() {
+fn leftover_agents_are_killed_but_their_servers_survive() {
     let bench = Bench::new();
     let file = bench.folder.path().join("server").display().to_string();
     let script = format!("setsid sleep 60 & echo $! > {file}.new; mv {file}.new {file}; sleep 70; exit 0");
@@ -166,7 +166,7 @@ fn what_a_killed_daemon_has_left_is_ended_and_its_servers_live() {
 /// Runs `ocf:heartbeat:Dummy`, the usual first agent to try.
 #[cfg(feature = "system-tests")]
 #[test]
-fn an_agent_of_others_runs_unchanged() {
+fn heartbeat_dummy_agent_runs_unchanged() {
     let bench = Bench::new();
     assert!(bench.host.ocf_root.join("resource.d/heartbeat/Dummy").exists(), "install the package resource-agents");
     let codes = ["monitor", "start", "monitor", "stop", "monitor", "validate-all"]
@@ -177,7 +177,7 @@ fn an_agent_of_others_runs_unchanged() {
 }
 
 #[test]
-fn init_scripts_have_codes_of_their_own() {
+fn init_script_exit_codes_are_mapped_to_ocf() {
     let bench = Bench::new();
     bench.install("init.d/old", "case $1 in status) exit ${CODE:-3};; start|stop) exit 0;; esac; exit 2");
     bench.install("init.d/dead", "exit 1");
@@ -197,7 +197,7 @@ fn init_scripts_have_codes_of_their_own() {
 }
 
 #[test]
-fn commands_start_and_stop_what_another_command_looks_at() {
+fn exec_agent_starts_monitors_and_stops_with_commands() {
     let bench = Bench::new();
     let file = bench.folder.path().join("runs").display().to_string();
     let (start, stop) = (format!("(sleep 0.5; touch {file}) &"), format!("rm {file}"));
@@ -229,7 +229,7 @@ fn serve(words: &'static str) -> u16 {
 }
 
 #[test]
-fn checks_watch_a_server_that_they_do_not_start() {
+fn http_and_tcp_checks_monitor_an_external_server() {
     let bench = Bench::new();
     let port = serve("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nall well\n");
     let url = format!("http://127.0.0.1:{port}/health");
@@ -251,7 +251,7 @@ fn checks_watch_a_server_that_they_do_not_start() {
 }
 
 #[test]
-fn plugins_of_nagios_are_checks_too() {
+fn nagios_plugin_runs_as_a_check() {
     let bench = Bench::new();
     bench.install("plugins/check_x", "echo \"X $*\"; [ \"$2\" = 5 ] && exit 1; exit 2");
     assert_eq!(bench.code("nagios:check_x", "start", &[("port", "5")]), Some(0));
@@ -260,7 +260,7 @@ fn plugins_of_nagios_are_checks_too() {
 
 #[cfg(feature = "system-tests")]
 #[test]
-fn a_file_system_goes_although_somebody_is_in_it() {
+fn mount_stop_kills_users_and_unmounts() {
     let bench = Bench::new();
     let directory = bench.folder.path().join("a place").display().to_string();
     let parameters = [("device", "shimai-test"), ("directory", directory.as_str()), ("fstype", "tmpfs")];
@@ -282,7 +282,7 @@ fn a_file_system_goes_although_somebody_is_in_it() {
 }
 
 #[test]
-fn what_is_left_of_a_service_is_found_whatever_its_agent_says() {
+fn traces_find_leftovers_although_the_agent_reports_stopped() {
     let bench = Bench::new();
     bench.install("agents/test/liar", "exit 7");
     let traces =
@@ -300,7 +300,7 @@ fn what_is_left_of_a_service_is_found_whatever_its_agent_says() {
 }
 
 #[test]
-fn without_a_cgroup_a_service_is_killed_by_its_environment_and_no_other_with_it() {
+fn kill_without_a_cgroup_selects_only_that_service_by_environment() {
     let bench = Bench::new();
     let parameters = [("start", "setsid sleep 60 >/dev/null 2>&1 &"), ("monitor", "true")];
     let [one, other] = ["one", "other"].map(|name| Call {

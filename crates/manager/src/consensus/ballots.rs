@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn two_are_halves_only_if_neither_can_decide_without_the_other() {
+    fn other_half_exists_only_for_two_members_with_equal_votes() {
         check(&[&[1, 1]], Some(2));
         check(&[&[2, 0, 2]], Some(3));
         check(&[&[1, 2]], None);

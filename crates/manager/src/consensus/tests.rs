@@ -228,7 +228,7 @@ const TRIO: [(&str, MemberKind); 3] = [("a", MemberKind::Node), ("b", MemberKind
 const PAIR: [(&str, MemberKind); 2] = [("a", MemberKind::Node), ("b", MemberKind::Node)];
 
 #[test]
-fn three_members_follow_one_log_through_the_death_of_their_leader() {
+fn three_members_keep_one_log_when_the_leader_is_killed() {
     let mut nodes = cluster(&TRIO);
     let mut entries = nodes[1].run().entries();
     for node in &nodes {
@@ -275,7 +275,7 @@ fn three_members_follow_one_log_through_the_death_of_their_leader() {
 }
 
 #[test]
-fn a_member_with_a_restored_store_is_turned_away_until_it_joins_anew() {
+fn member_with_a_restored_store_is_refused_until_it_rejoins() {
     let mut nodes = cluster(&TRIO);
     leader_of(&nodes);
     nodes[2].stop();
@@ -304,7 +304,7 @@ fn a_member_with_a_restored_store_is_turned_away_until_it_joins_anew() {
 }
 
 #[test]
-fn one_of_two_goes_on_alone_and_the_other_comes_back_as_somebody_new() {
+fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     let mut nodes = cluster(&PAIR);
     nodes[0].say("together");
     nodes[1].wait_to_hear("together");
@@ -335,7 +335,7 @@ fn one_of_two_goes_on_alone_and_the_other_comes_back_as_somebody_new() {
 }
 
 #[test]
-fn a_member_leaves_and_is_not_listened_to_any_more() {
+fn dismissed_member_is_refused() {
     let nodes = cluster(&TRIO);
     let leader = leader_of(&nodes);
     let (gone, stays) = (nodes[leader].name, &nodes[(leader + 1) % 3]);
@@ -348,7 +348,7 @@ fn a_member_leaves_and_is_not_listened_to_any_more() {
 }
 
 #[test]
-fn another_cluster_and_an_uninvited_node_are_turned_away() {
+fn join_refuses_a_foreign_authority_a_wrong_name_and_a_used_token() {
     let nodes = cluster(&PAIR[..1]);
     let mut stranger = Node::new("b", MemberKind::Node);
     joining::found(stranger.folder.path(), "test", &stranger.newcomer()).unwrap();
@@ -375,7 +375,7 @@ fn another_cluster_and_an_uninvited_node_are_turned_away() {
 }
 
 #[test]
-fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
+fn non_member_cannot_send_member_requests_or_downgrade_tls() {
     let nodes = cluster(&PAIR[..1]);
     let address = nodes[0].address;
     let forged = Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(0) });
@@ -406,7 +406,7 @@ fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
 }
 
 #[test]
-fn hosts_that_call_and_say_nothing_keep_no_other_out() {
+fn idle_connections_do_not_block_other_hosts() {
     let nodes = cluster(&PAIR[..1]);
     let address = nodes[0].address;
     let call = async |host: u8| {
@@ -464,7 +464,7 @@ fn a_vote_or_a_heartbeat_of_an_older_term_is_refused() {
 }
 
 #[test]
-fn what_was_answered_is_there_after_all_have_died_at_once() {
+fn committed_entries_survive_killing_all_members() {
     let mut nodes = cluster(&TRIO);
     let words: Vec<String> = (0..20).map(|number| format!("word {number}")).collect();
     for (word, at) in words.iter().zip((0..3).cycle()) {
@@ -500,7 +500,7 @@ fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) 
 }
 
 #[test]
-fn every_answer_is_true_while_leaders_die() {
+fn proposal_results_match_the_log_while_leaders_are_killed() {
     let mut nodes = cluster(&TRIO);
     let (mut done, mut unknown) = (Vec::new(), Vec::new());
     for round in 0..3 {
@@ -535,7 +535,7 @@ fn every_answer_is_true_while_leaders_die() {
 }
 
 #[test]
-fn a_late_member_gets_the_state_instead_of_a_log_that_is_gone() {
+fn new_member_gets_a_snapshot_after_the_log_is_purged() {
     let mut nodes = cluster(&PAIR);
     nodes[0].say(&"long ".repeat(500_000));
     nodes[0].say("early");
@@ -578,7 +578,7 @@ fn patient(shortest: Duration, longest: Duration) -> Timing {
 }
 
 #[test]
-fn a_leader_is_missed_before_an_election_is_overdue_and_before_it_gives_others_up() {
+fn silence_timeout_fits_heartbeat_election_and_lease_timeouts() {
     use shimai_cluster::grants;
     for (timing, lease) in [(Timing::default(), grants::Timing::ORDINARY), (Timing::TIGHT, grants::Timing::TIGHT)] {
         assert!(timing.calm_heartbeat + timing.heartbeat * 3 <= timing.silence);
@@ -604,7 +604,7 @@ fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
 }
 
 #[test]
-fn a_second_cable_serves_and_who_hears_nobody_deposes_nobody() {
+fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     let timing = patient(seconds(2), seconds(4));
     let nodes = TRIO.map(|(name, kind)| {
         let node = Node::new(name, kind);
@@ -639,7 +639,7 @@ fn a_second_cable_serves_and_who_hears_nobody_deposes_nobody() {
 }
 
 #[test]
-fn who_hears_a_leader_that_does_not_hear_it_has_no_quorum() {
+fn follower_whose_replies_are_lost_has_no_quorum() {
     let nodes = TRIO.map(|(name, kind)| {
         let node = Node::new(name, kind);
         Node { cables: vec![Cable::to(node.address)], ..node }
@@ -662,7 +662,7 @@ fn who_hears_a_leader_that_does_not_hear_it_has_no_quorum() {
 
 /// Until the outcome is known, the leader must not renew the lease of a grant that it has proposed.
 #[test]
-fn a_leader_waits_for_the_fate_of_its_entry_however_long_the_majority_is_away() {
+fn propose_here_does_not_time_out_without_a_majority() {
     let mut nodes = cluster(&TRIO);
     let leader = leader_of(&nodes);
     nodes.rotate_left(leader);
@@ -673,7 +673,7 @@ fn a_leader_waits_for_the_fate_of_its_entry_however_long_the_majority_is_away() 
 }
 
 #[test]
-fn impossible_times_are_refused_by_name() {
+fn inconsistent_timeouts_are_refused_with_their_values() {
     let mut node = Node::new("a", MemberKind::Node);
     joining::found(node.folder.path(), "test", &node.newcomer()).unwrap();
     node.timing.heartbeat = node.timing.election.0;
@@ -692,7 +692,7 @@ fn weigh(nodes: &[Node], node: &str, votes: usize) {
 }
 
 #[test]
-fn two_votes_go_on_without_one_and_one_does_not_without_two() {
+fn member_with_two_of_three_votes_has_quorum_and_its_peer_does_not() {
     let mut nodes = cluster(&PAIR);
     assert_eq!(nodes[0].run().other_half().as_deref(), Some("b"));
     weigh(&nodes, "b", 2);
@@ -709,7 +709,7 @@ fn two_votes_go_on_without_one_and_one_does_not_without_two() {
 }
 
 #[test]
-fn who_is_left_with_a_leader_and_no_majority_has_no_quorum() {
+fn follower_of_a_leader_without_a_majority_has_no_quorum() {
     let mut nodes = cluster(&["a", "b", "c", "d"].map(|name| (name, MemberKind::Node)));
     let leader = leader_of(&nodes);
     nodes.swap(0, leader);

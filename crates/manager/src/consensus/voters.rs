@@ -179,12 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn somebody_always_stays() {
+    fn last_voter_is_never_removed() {
         check(0, &[], &[&[1]], &[], None);
     }
 
     #[test]
-    fn of_two_voters_one_that_has_ended_in_order_gives_its_vote_back() {
+    fn one_of_two_voters_gives_up_its_vote_after_a_graceful_shutdown() {
         let step = |members: u64, voters: &[u64], is_back: bool| {
             let (mut state, metrics) = scene(members, &[], &[voters], &[(2, 99)]);
             let start = |counter| Some(Incarnation { counter, random: 0 });

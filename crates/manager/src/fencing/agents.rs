@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_read_when_it_is_needed_and_never_said_again() {
+    fn secret_is_read_from_its_file_and_masked_in_the_output() {
         let folder = tempfile::tempdir().unwrap();
         let secret = folder.path().join("secret");
         std::fs::write(&secret, "hunter2\n").unwrap();
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_leads_nowhere_else() {
+    fn agent_name_cannot_refer_to_other_programs() {
         let agents = Agents::in_folders("n1", vec!["/usr/sbin".into()]);
         for name in ["../bin/reboot", "fence_", "fence_../x", "reboot"] {
             assert!(matches!(agents.find(name), Err(AgentError::Name(_))), "{name}");

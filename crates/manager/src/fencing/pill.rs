@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_means_something_only_after_an_answer_or_with_a_watchdog() {
+    fn silence_proves_fencing_only_after_an_ack_or_with_a_watchdog() {
         check(life(1, 5, 0, 0), life(1, 6, 0, 7), 4, false);
         check(life(1, 5, 0, 0), life(1, 6, 0, 7), 5, true);
         check(life(1, 5, 0, 0), life(1, 6, 0, 6), 3600, false);
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_place_keeps_it_and_other_data_are_not_touched() {
+    fn prepare_keeps_existing_slots_and_refuses_foreign_data() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("disk");
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_takes_the_pill_that_is_for_this_start_of_it() {
+    fn node_obeys_only_a_poison_pill_for_its_own_incarnation() {
         let folder = tempfile::tempdir().unwrap();
         let disk = folder.path().join("disk");
         pill::prepare(&disk, &["n1".into(), "n2".into()], false).unwrap();

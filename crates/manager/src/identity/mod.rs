@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_what_a_certificate_can_have() {
+    fn node_name_must_be_a_valid_dns_name() {
         for good in ["a", "node-1", "db_2", "DB2.example.com", &"n".repeat(63)] {
             check_name(good).unwrap();
         }
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again_by_its_owner_alone() {
+    fn identity_files_round_trip_and_are_private_to_the_owner() {
         let folder = tempfile::tempdir().unwrap();
         let home = folder.path().join("cluster");
         let authority = Authority::found("c").unwrap();

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_is_for_one_key_and_its_second_attempt() {
+    fn token_can_be_reused_only_by_the_same_key_and_node() {
         let invitations = open(None, LONG);
         assert!(matches!(invitations.take("t", "b", "key"), Err(AdmissionError::Uninvited)));
         assert!(!invitations.take("s", "b", "key").unwrap(), "nobody is replaced by somebody new");
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_for_a_name_is_for_nobody_else_and_ends() {
+    fn token_is_refused_for_another_name_or_after_expiry() {
         assert!(matches!(open(Some("b"), LONG).take("s", "c", "key"), Err(AdmissionError::Name { .. })));
         assert!(open(Some("b"), LONG).take("s", "b", "key").unwrap());
         assert!(matches!(open(None, Duration::ZERO).take("s", "b", "key"), Err(AdmissionError::Uninvited)));

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_one_line_that_is_read_whole_or_not_at_all() {
+    fn token_round_trips_and_any_truncation_is_refused() {
         let addresses = vec!["192.0.2.1:7790".parse().unwrap(), "[2001:db8::1]:7790".parse().unwrap()];
         let token = Token { addresses, authority: "ab12".into(), secret: "cd34".into(), is_tight: true };
         let line = token.to_string();
@@ -109,7 +109,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_line_with_a_good_sum_is_refused_or_comes_back(rest in r"(192\.0\.2\.1:7|\PC{0,4})(/\PC{0,4}){1,3}/tight") {
+        fn any_token_with_a_valid_checksum_is_refused_or_round_trips(rest in r"(192\.0\.2\.1:7|\PC{0,4})(/\PC{0,4}){1,3}/tight") {
             let text = format!("{PREFIX}{rest}");
             if let Ok(token) = format!("{text}/{:08x}", crc32c::crc32c(text.as_bytes())).parse::<Token>() {
                 proptest::prop_assert_eq!(token.to_string().parse(), Ok(token));

@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_an_error_and_nothing_is_written_behind_it() {
+    fn append_fails_on_a_full_disk_and_refuses_later_writes() {
         let folder = tempfile::tempdir().unwrap();
         let (mut journal, _) = journal(folder.path());
         journal.append(&[Change::Truncate(5)]).unwrap();
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_mostly_past_is_replaced_by_a_short_one_with_the_same_contents() {
+    fn mostly_obsolete_log_is_compacted_with_the_same_contents() {
         let folder = tempfile::tempdir().unwrap();
         let (mut journal, mut log) = journal(folder.path());
         let path = journal.path.clone();

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sector_that_never_arrived_makes_a_torn_tail_unless_something_follows() {
+    fn zeroed_sector_is_a_torn_tail_only_in_the_last_record() {
         let long = "y".repeat(2000);
         let whole = file(&["one", &long]);
         for sector in 0..whole.len().div_ceil(SECTOR_SIZE) {

@@ -26,7 +26,7 @@ impl StoreBuilder<Types, LogStore, Machine, TempDir> for Builder {
 }
 
 #[test]
-fn openraft_finds_nothing_wrong() {
+fn store_passes_the_openraft_storage_suite() {
     Suite::test_all(Builder).unwrap();
 }
 
@@ -117,7 +117,7 @@ fn a_log_that_was_cut_anywhere_has_all_that_was_durable_before() {
 }
 
 #[test]
-fn a_flipped_bit_is_seen_and_never_followed() {
+fn flipped_bit_in_the_log_is_never_applied() {
     let (folder, path, steps) = history();
     let whole = fs::read(&path).unwrap();
     let expected = &steps.last().unwrap().1;
@@ -133,7 +133,7 @@ fn a_flipped_bit_is_seen_and_never_followed() {
 }
 
 #[test]
-fn a_store_is_used_where_it_was_written_by_one_daemon_of_its_cluster() {
+fn store_refuses_another_cluster_a_second_daemon_and_a_copy() {
     let folder = tempfile::tempdir().unwrap();
     Store::create(folder.path(), head(), Vec::new()).unwrap();
     assert!(matches!(Store::open(folder.path(), "other"), Err(StoreError::Foreign { .. })));
@@ -149,7 +149,7 @@ fn a_store_is_used_where_it_was_written_by_one_daemon_of_its_cluster() {
 }
 
 #[test]
-fn who_led_before_a_restart_has_to_be_elected_again() {
+fn restarted_leader_must_be_elected_again() {
     let folder = tempfile::tempdir().unwrap();
     Store::create(folder.path(), head(), Vec::new()).unwrap();
     for (vote, expected) in [

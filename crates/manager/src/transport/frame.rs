@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_read_as_it_was_written_and_never_in_part() {
+    fn frame_round_trips_and_any_truncation_is_an_error() {
         let frame = Frame { id: 7, kind: Kind::Question, topic: "vote".into(), body: b"{}".to_vec() };
         let bytes = bytes_of(&frame);
         assert_eq!(bytes, b"\0\0\0\x10\0\0\0\0\0\0\0\x07\x01\x04vote{}");

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_very_member_is_listened_to() {
+    fn handshake_is_refused_on_any_mismatch_with_the_member_list() {
         let charter = Charter { number: 2, random: 9 };
         let member = Member {
             number: 3,

@@ -76,7 +76,7 @@ fn values_are_printed_as_agents_read_them() {
 }
 
 #[test]
-fn members_and_places_are_told() {
+fn membership_and_locations_are_printed_in_pacemakers_format() {
     let member = |name: &str, number, is_member| MemberLine { name: name.into(), number, is_member };
     let all = vec![member("alpha", 1, true), member("bravo", 2, true), member("carol", 4, false)];
     let members = Reply::Members { own: "bravo".into(), has_quorum: true, all };
@@ -107,7 +107,7 @@ fn members_and_places_are_told() {
 }
 
 #[test]
-fn the_whole_state_is_printed_as_it_comes() {
+fn status_and_cib_are_printed_unchanged() {
     let asked = |line: &str| match understood(line) {
         Ok(Asked::Request(request, Style::Whole)) => request,
         other => panic!("{line}: {other:?}"),
@@ -121,7 +121,7 @@ fn the_whole_state_is_printed_as_it_comes() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_in_words() {
+fn invalid_command_lines_give_usage_errors() {
     let cases = [
         ("crm_attribute --bogus", "unknown option --bogus"),
         ("crm_attribute -N alpha", "--name is missing"),

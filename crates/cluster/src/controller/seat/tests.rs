@@ -166,7 +166,7 @@ fn a_demotion_is_not_answered_while_a_promotion_goes_on() {
 }
 
 #[test]
-fn a_holder_whose_last_copy_has_lost_its_disk_lets_go_though_no_plan_asks() {
+fn holder_releases_the_grant_without_a_plan_when_the_last_copy_loses_its_disk() {
     let mut table = Table::granted(None);
     assert!(table.facts.is_serving);
     table.facts.volumes.insert(0, Volume::default());

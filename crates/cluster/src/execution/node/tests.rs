@@ -98,7 +98,7 @@ impl Story {
 }
 
 #[test]
-fn a_service_does_one_thing_at_a_time_and_others_do_not_wait() {
+fn operations_are_serial_per_service_and_parallel_across_services() {
     let mut story = Story::new();
     story.wants_call("web", "start", 0);
     assert_eq!(story.asked(), ["1: start web"]);
@@ -111,7 +111,7 @@ fn a_service_does_one_thing_at_a_time_and_others_do_not_wait() {
 }
 
 #[test]
-fn a_monitor_is_repeated_after_its_end_and_only_changes_are_told() {
+fn monitor_recurs_after_it_ends_and_reports_only_changes() {
     let mut story = Story::new();
     story.wants_call("web", "monitor", 10);
     assert_eq!(story.asked(), ["1: monitor web"]);
@@ -139,7 +139,7 @@ fn a_monitor_is_repeated_after_its_end_and_only_changes_are_told() {
 }
 
 #[test]
-fn a_monitor_ends_before_its_service_changes_and_what_it_still_says_is_not_heard() {
+fn stop_cancels_the_monitor_and_discards_its_late_result() {
     let mut story = Story::new();
     story.wants_call("web", "monitor", 10);
     story.wants_call("web", "stop", 0);
@@ -159,7 +159,7 @@ fn a_monitor_ends_before_its_service_changes_and_what_it_still_says_is_not_heard
 }
 
 #[test]
-fn a_monitor_may_begin_later_and_keeps_its_time() {
+fn repeated_request_does_not_reset_a_monitors_start_delay() {
     let mut story = Story::new();
     let late = Wish::Call { call: call("web", "monitor", 10), terms: Terms::of(0), delay: Duration::from_secs(30) };
     story.wants(late.clone());
@@ -172,7 +172,7 @@ fn a_monitor_may_begin_later_and_keeps_its_time() {
 }
 
 #[test]
-fn what_cannot_be_killed_has_failed_and_so_has_all_behind_it() {
+fn unkillable_call_fails_along_with_the_queued_operations() {
     let mut story = Story::new();
     story.wants_call("web", "start", 0);
     story.wants_call("web", "stop", 0);
@@ -194,7 +194,7 @@ fn what_cannot_be_killed_has_failed_and_so_has_all_behind_it() {
 }
 
 #[test]
-fn results_are_kept_until_the_log_has_them_and_told_to_the_next_leader() {
+fn results_are_kept_until_committed_and_resent_to_a_new_leader() {
     let mut story = Story::new();
     story.wants_call("web", "start", 0);
     story.wants_call("web", "notify", 0);
@@ -219,7 +219,7 @@ fn results_are_kept_until_the_log_has_them_and_told_to_the_next_leader() {
 }
 
 #[test]
-fn a_demand_that_comes_twice_is_followed_once() {
+fn duplicate_request_runs_once() {
     let mut story = Story::new();
     story.wants_call("web", "start", 0);
     story.step = 0;
@@ -232,7 +232,7 @@ fn a_demand_that_comes_twice_is_followed_once() {
 }
 
 #[test]
-fn what_is_left_alone_is_not_touched_by_an_older_plan() {
+fn older_plan_cannot_act_on_an_unmanaged_or_maintained_service() {
     let mut story = Story::new();
     story.wants_call("web", "monitor", 10);
     story.wants_call("web", "start", 0);
@@ -276,7 +276,7 @@ fn a_service_is_stopped_as_it_was_started() {
 }
 
 #[test]
-fn every_demand_is_answered_once_in_the_log() {
+fn every_request_gets_exactly_one_result_in_the_log() {
     for seed in 0..300_u64 {
         let mut dice = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut below = |limit: u64| {
@@ -338,7 +338,7 @@ fn every_demand_is_answered_once_in_the_log() {
 
 /// A node that was cut off has demoted itself, so its old monitors would report a failure.
 #[test]
-fn who_joins_again_watches_nothing_from_before() {
+fn rejoining_node_cancels_its_monitors() {
     let mut story = Story::new();
     story.wants_call("data", "monitor", 9);
     story.ends(1, 0);

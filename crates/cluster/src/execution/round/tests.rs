@@ -129,7 +129,7 @@ fn ended(round: &Round, ticket: Ticket, found: Option<u8>) -> Option<Report> {
 }
 
 #[test]
-fn steps_begin_in_their_order_and_all_that_can() {
+fn all_ready_steps_start_and_the_others_wait_for_their_order() {
     let actions = [action("db", Task::Start, "a"), action("web", Task::Start, "a"), action("log", Task::Start, "b")];
     let services = vec![primitive("db", "volume"), primitive("web", "lsb:web"), primitive("log", "lsb:log")];
     let mut story = Story::of(services, &actions, &[(0, 1)]);
@@ -149,7 +149,7 @@ fn steps_begin_in_their_order_and_all_that_can() {
 }
 
 #[test]
-fn nothing_begins_after_a_surprise_and_what_runs_is_waited_for() {
+fn aborted_transition_starts_nothing_and_waits_for_running_steps() {
     let actions = [action("db", Task::Probe, "a"), action("web", Task::Start, "b"), action("db", Task::Start, "b")];
     let services = || vec![primitive("db", "lsb:db"), primitive("web", "lsb:web")];
     let mut story = Story::of(services(), &actions, &[(0, 2)]);
@@ -169,7 +169,7 @@ fn nothing_begins_after_a_surprise_and_what_runs_is_waited_for() {
 }
 
 #[test]
-fn a_demand_is_sent_again_and_results_of_others_do_not_end_it() {
+fn request_is_resent_and_not_completed_by_another_transitions_result() {
     let mut story = Story::of(vec![primitive("db", "lsb:db")], &[action("db", Task::Start, "a")], &[]);
     assert_eq!(story.round.next_deadline(), Some(at(10)));
     let first = story.asked.clone();
@@ -188,7 +188,7 @@ fn a_demand_is_sent_again_and_results_of_others_do_not_end_it() {
 }
 
 #[test]
-fn what_a_fencing_ends_is_done_by_nobody() {
+fn stop_on_a_fenced_node_is_implied_by_the_fencing() {
     let actions = [
         action("db", Task::Stop, "b"),
         action("reboot", Task::Fence, "b"),
@@ -224,7 +224,7 @@ fn a_volume_changes_its_role_by_its_grant() {
 }
 
 #[test]
-fn what_has_left_the_configuration_is_stopped_with_what_it_had_inherited() {
+fn deleted_service_is_stopped_with_its_templates_settings() {
     let text = "resource template create t Dummy fake=1 op stop timeout=90s\nresource create x @t";
     let mut state = crate::effective::tests::state(text);
     let revision = Revision { configuration: Configuration::default(), ..(*state.revisions[0]).clone() };
@@ -236,7 +236,7 @@ fn what_has_left_the_configuration_is_stopped_with_what_it_had_inherited() {
 }
 
 #[test]
-fn instances_hear_of_each_other_before_and_after() {
+fn clone_instances_get_pre_and_post_notifications() {
     let mut clone = Service {
         id: "all".into(),
         meta: Meta { notifies: Some(true), is_promotable: Some(true), ..Meta::default() },

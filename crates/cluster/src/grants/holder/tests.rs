@@ -126,7 +126,7 @@ fn permit(actions: &[Action]) -> Option<&Permit> {
 }
 
 #[test]
-fn who_hears_a_majority_again_asks_at_once_and_counts_only_what_is_answered() {
+fn holder_renews_when_quorum_returns_and_counts_only_answered_renewals() {
     let mut table = Table::serving();
     assert_eq!(table.handle(200, Event::Tick), []);
     let actions = table.handle(201, Event::Reachable);
@@ -139,7 +139,7 @@ fn who_hears_a_majority_again_asks_at_once_and_counts_only_what_is_answered() {
 }
 
 #[test]
-fn a_new_holder_seals_itself_before_it_serves() {
+fn new_holder_closes_old_connections_and_advances_before_serving() {
     let mut table = Table::new();
     let mut actions = table.handle(0, Event::Tick);
     assert!(
@@ -161,7 +161,7 @@ fn a_new_holder_seals_itself_before_it_serves() {
 }
 
 #[test]
-fn another_disk_is_refused() {
+fn disk_with_an_unknown_generation_is_released_as_unfit() {
     let mut table = Table::new();
     table.apply(Entry::Bumped { claim: Claim { epoch: 1, incarnation: START, version: 1 } });
     let mut actions = table.handle(0, Event::Tick);
@@ -171,7 +171,7 @@ fn another_disk_is_refused() {
 }
 
 #[test]
-fn a_lost_replica_is_waited_for_until_the_record_and_the_disk_go_on_without_it() {
+fn lost_replica_leaves_the_permit_only_after_drop_and_a_durable_generation() {
     let mut table = Table::serving();
     let actions = table.handle(200, Event::Lost { resource: "data".into(), node: "b".into() });
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { node, .. }, .. }] if node == "b"));
@@ -184,7 +184,7 @@ fn a_lost_replica_is_waited_for_until_the_record_and_the_disk_go_on_without_it()
 }
 
 #[test]
-fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
+fn replica_is_required_from_its_count_proposal_until_a_later_drop() {
     let mut table = Table::serving();
     let actions = table.handle(200, Event::Lost { resource: "data".into(), node: "b".into() });
     table.follow_proposal(&actions);
@@ -210,7 +210,7 @@ fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
 
 /// The data path holds back its replies until the `Drop` has committed.
 #[test]
-fn a_drop_is_carried_through_though_the_peer_is_there() {
+fn drop_is_proposed_again_although_the_peer_is_connected() {
     let mut table = Table::serving();
     table.handle(200, Event::Lost { resource: "data".into(), node: "b".into() });
     assert_eq!(table.handle(210, meets(START, true)), []);
@@ -230,13 +230,13 @@ fn a_peer_that_is_back_in_time_is_not_dropped_but_a_drop_that_commits_stands() {
 }
 
 #[test]
-fn a_peer_that_has_started_again_is_dropped_before_it_counts() {
+fn restarted_peer_is_dropped_before_it_rejoins_the_in_sync_set() {
     let actions = Table::serving().handle(200, meets(Incarnation { counter: 2, random: 2 }, true));
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { .. }, .. }]), "{actions:?}");
 }
 
 #[test]
-fn sessions_end_a_lease_after_the_lease() {
+fn sessions_close_one_lease_period_after_the_lease_expires() {
     let mut table = Table::serving();
     assert_eq!(table.holder.next_deadline(), Some(at(375)));
     let actions = table.handle(375, Event::Tick);
@@ -252,7 +252,7 @@ fn sessions_end_a_lease_after_the_lease() {
 }
 
 #[test]
-fn what_does_not_stop_is_killed_and_then_the_watchdog_is_hungry() {
+fn overdue_services_are_killed_and_the_watchdog_is_not_fed() {
     let mut table = Table::serving();
     table.handle(3000, Event::Tick);
     let timeout = 1500 + 20_000;
@@ -276,7 +276,7 @@ fn a_successor_ends_the_tenure() {
 }
 
 #[test]
-fn a_peer_tells_of_a_successor_before_the_log_does() {
+fn higher_epoch_from_the_peer_ends_the_tenure_before_the_log_does() {
     let mut table = Table::serving();
     let overtaken = |floor| Event::Overtaken { resource: "data".into(), floor };
     assert_eq!(table.handle(200, overtaken(1)), []);
@@ -287,7 +287,7 @@ fn a_peer_tells_of_a_successor_before_the_log_does() {
 }
 
 #[test]
-fn a_release_goes_down_in_order_and_the_tenure_goes_on_if_nobody_else_came() {
+fn release_quiesces_first_and_a_direct_regrant_keeps_the_tenure() {
     let mut table = Table::serving();
     let mut actions = table.handle(200, Event::Release { resource: "data".into() });
     assert_eq!(steps(&actions), [Step::Quiesce]);
@@ -322,7 +322,7 @@ fn a_failed_disk_drops_its_own_node() {
 }
 
 #[test]
-fn an_own_disk_that_has_caught_up_counts_again_and_outlives_the_other() {
+fn resynced_local_disk_rejoins_the_in_sync_set_and_survives_peer_loss() {
     let mut table = Table::serving();
     let actions = table.handle(200, lost("a"));
     table.follow_proposal(&actions);
@@ -341,7 +341,7 @@ fn an_own_disk_that_has_caught_up_counts_again_and_outlives_the_other() {
 }
 
 #[test]
-fn an_own_disk_that_was_not_compared_with_one_that_counts_does_not_count() {
+fn local_disk_does_not_rejoin_the_in_sync_set_without_an_in_sync_peer() {
     let mut table = Table::serving();
     let actions = table.handle(200, lost("a"));
     table.follow_proposal(&actions);
@@ -351,7 +351,7 @@ fn an_own_disk_that_was_not_compared_with_one_that_counts_does_not_count() {
 }
 
 #[test]
-fn generations_have_names_of_their_own() {
+fn new_generation_uuids_are_deterministic() {
     let table = Table::serving();
     let claim = Claim { epoch: 1, incarnation: START, version: 0 };
     let mut names = BTreeSet::new();
@@ -369,7 +369,7 @@ fn generations_have_names_of_their_own() {
 }
 
 #[test]
-fn a_disk_that_was_not_looked_at_gets_no_generation_on_the_way_down() {
+fn release_before_the_disk_check_writes_no_generation() {
     let mut table = Table::new();
     table.handle(0, Event::Tick);
     let actions = table.handle(1, Event::Release { resource: "data".into() });

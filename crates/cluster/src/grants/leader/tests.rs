@@ -85,7 +85,7 @@ fn a_successor_waits_for_the_last_lease() {
 }
 
 #[test]
-fn a_new_leader_knows_nothing_of_leases_and_waits_a_whole_one() {
+fn new_leader_waits_a_full_lease_before_granting() {
     let mut table = Table::new();
     assert_eq!(table.handle(11_874, Event::Tick), []);
     assert!(is_grant_to(&table.handle(11_875, Event::Tick), "b", Some(LEADER)));
@@ -122,7 +122,7 @@ fn an_answer_needs_a_round_that_began_after_the_renewal() {
 }
 
 #[test]
-fn a_holder_that_hears_no_answer_is_followed() {
+fn holder_that_receives_no_replies_is_replaced() {
     let mut table = Table::new();
     for milliseconds in (10_100..11_600).step_by(375) {
         assert_eq!(table.renew(milliseconds, None), [table.answer()]);
@@ -133,7 +133,7 @@ fn a_holder_that_hears_no_answer_is_followed() {
 }
 
 #[test]
-fn a_holder_that_hears_again_goes_on() {
+fn holder_that_receives_replies_again_keeps_its_lease() {
     let mut table = Table::new();
     table.renew(10_100, None);
     table.renew(11_500, Some(1));
@@ -152,7 +152,7 @@ fn a_restarted_daemon_inherits_nothing_and_waits_like_others() {
 }
 
 #[test]
-fn after_a_release_nobody_waits() {
+fn successor_is_granted_immediately_after_a_release() {
     let mut table = Table::new();
     table.renew(10_100, None);
     let claim = super::super::Claim { epoch: 1, incarnation: START, version: 2 };
@@ -195,7 +195,7 @@ fn force_is_refused_while_the_holder_lives() {
 }
 
 #[test]
-fn an_operators_word_is_about_the_grant_that_was_there() {
+fn force_is_void_after_the_record_changes() {
     let mut table = Table::new();
     table.handle(10_200, Event::Want { resource: "data".into(), node: None });
     let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));

@@ -64,7 +64,7 @@ fn shot(request: u64) -> Action {
 }
 
 #[test]
-fn who_is_not_armed_waits_for_its_peer() {
+fn unarmed_node_waits_for_its_peer() {
     let mut table = Table::new();
     assert_eq!(table.handle(0, Event::Lost), []);
     let mut table = Table::armed();
@@ -76,7 +76,7 @@ fn who_is_not_armed_waits_for_its_peer() {
 }
 
 #[test]
-fn the_holder_shoots_first_and_goes_on_under_a_new_charter() {
+fn first_ranked_node_fences_and_starts_a_new_voter_set_epoch() {
     let mut table = Table::armed();
     assert_eq!(table.handle(100, Event::Lost), [Action::StopConsensus, shot(1)]);
     assert_eq!(table.handle(200, Event::Fenced { request: 1, is_confirmed: false }), []);
@@ -90,7 +90,7 @@ fn the_holder_shoots_first_and_goes_on_under_a_new_charter() {
 }
 
 #[test]
-fn the_other_one_gives_the_holder_time() {
+fn second_ranked_node_fences_only_after_a_delay() {
     let mut table = Table::armed();
     assert_eq!(table.handle(100, Event::Lost), [Action::StopConsensus, shot(1)], "the first by name");
     let mut table = Table::armed();
@@ -102,7 +102,7 @@ fn the_other_one_gives_the_holder_time() {
 }
 
 #[test]
-fn a_person_answers_for_who_is_not_armed() {
+fn operator_confirmation_lets_an_unarmed_node_continue() {
     let mut table = Table::new();
     let actions = table.handle(100, Event::Buried);
     assert!(matches!(actions.as_slice(), [Action::StopConsensus, Action::Rewrite { since, .. }] if *since == at(100)));
@@ -115,7 +115,7 @@ fn a_person_answers_for_who_is_not_armed() {
 }
 
 #[test]
-fn a_confirmation_is_void_once_the_victim_was_heard() {
+fn fence_confirmation_is_void_after_contact_with_the_peer() {
     let mut table = Table::armed();
     table.handle(100, Event::Lost);
     assert_eq!(table.handle(200, Event::Heard { incarnation: start(2) }), [Action::StartConsensus]);
@@ -138,13 +138,13 @@ fn the_leader_arms_a_pair_of_voters() {
 }
 
 #[test]
-fn a_store_that_has_forgotten_a_start_is_found_out() {
+fn store_that_lacks_a_known_incarnation_is_detected() {
     assert_eq!(forgotten_start(&[start(1), start(3)], &[start(1)]), None);
     assert_eq!(forgotten_start(&[start(1)], &[start(1), start(2)]), Some(start(2)));
 }
 
 #[test]
-fn exactly_one_goes_first_whoever_holds_what() {
+fn exactly_one_node_goes_first_for_any_set_of_holders() {
     for (holders, first) in [(&[][..], "a"), (&["b"], "b"), (&["b", "a"], "a")] {
         let mut table = Table::new();
         for node in holders {
@@ -159,7 +159,7 @@ fn exactly_one_goes_first_whoever_holds_what() {
 }
 
 #[test]
-fn a_veto_holds_the_shot_back_as_long_as_it_stands() {
+fn veto_delays_fencing_until_it_is_lifted() {
     let mut table = Table { is_vetoed: true, ..Table::armed() };
     assert_eq!((table.handle(100, Event::Lost), table.pair.next_deadline()), (vec![], None));
     table.is_vetoed = false;
@@ -182,7 +182,7 @@ fn claiming() -> Table {
 }
 
 #[test]
-fn a_claim_wins_only_against_the_same_charter_that_claims_nothing() {
+fn claim_wins_only_against_a_non_claiming_mark_of_the_same_epoch() {
     let mut table = claiming();
     let actions = table.handle(120, Event::Marked { other: Some(mark(7, false)) });
     assert!(matches!(actions[..], [Action::Rewrite { dead: None, since, .. }] if since == at(100)), "{actions:?}");
@@ -194,21 +194,21 @@ fn a_claim_wins_only_against_the_same_charter_that_claims_nothing() {
 }
 
 #[test]
-fn a_claim_is_taken_back_when_the_peer_is_heard() {
+fn claim_is_withdrawn_on_contact_with_the_peer() {
     let mut table = claiming();
     assert_eq!(table.handle(115, Event::Heard { incarnation: start(1) }), [Action::StartConsensus]);
     assert_eq!(table.handle(120, Event::Marked { other: Some(mark(7, false)) }), [Action::Mark(mark(7, false))]);
 }
 
 #[test]
-fn who_starts_alone_claims_nothing() {
+fn node_that_starts_alone_does_not_claim_the_quorum_disk() {
     let pair = Pair::new("a".into(), start(2), Duration::ZERO);
     let mut table = Table { means: Some(Means::Register), pair, ..Table::new() };
     assert_eq!(table.handle(0, Event::Lost), [Action::Mark(mark(0, false))]);
 }
 
 #[test]
-fn an_operators_word_is_written_to_the_disk_and_does_not_count_against_it() {
+fn operator_confirmation_is_written_to_the_disk_and_refused_if_the_peer_claimed() {
     let buried = |milliseconds, event| {
         let mut table = Table { means: Some(Means::Register), ..Table::new() };
         assert_eq!(table.handle(0, Event::Buried), [Action::StopConsensus, Action::Mark(mark(0, true))]);

@@ -88,7 +88,7 @@ impl Table {
 }
 
 #[test]
-fn a_new_resource_counts_nobody_until_an_operator_says_so() {
+fn new_resource_has_no_in_sync_replica_until_forced() {
     let mut table = Table::new();
     table.ledger = Ledger::default();
     let grant = table.grant("a", None);
@@ -113,7 +113,7 @@ fn a_takeover_leaves_the_successor_alone_with_a_new_generation() {
 }
 
 #[test]
-fn after_a_release_everybody_still_counts() {
+fn grant_after_a_release_keeps_the_in_sync_set() {
     let mut table = Table::new();
     let generations = table.record().generations;
     let claim = table.claim();
@@ -124,7 +124,7 @@ fn after_a_release_everybody_still_counts() {
 }
 
 #[test]
-fn a_judgement_of_a_clock_is_void_in_another_term() {
+fn takeover_is_refused_unless_the_writing_leader_saw_the_lease_expire() {
     let mut table = Table::new();
     for judged in [None, Some(OTHER)] {
         let grant = table.grant("b", judged);
@@ -137,7 +137,7 @@ fn a_judgement_of_a_clock_is_void_in_another_term() {
 }
 
 #[test]
-fn a_judgement_is_about_one_grant_only() {
+fn late_grant_is_refused_after_another_grant() {
     let mut table = Table::new();
     let (late, prompt) = (table.grant("b", Some(LEADER)), table.grant("a", Some(LEADER)));
     table.apply(prompt).unwrap();
@@ -145,7 +145,7 @@ fn a_judgement_is_about_one_grant_only() {
 }
 
 #[test]
-fn only_a_counted_replica_in_its_latest_run_is_granted() {
+fn only_the_latest_incarnation_of_an_in_sync_node_is_granted() {
     let mut table = Table::new();
     let grant = table.grant("c", Some(LEADER));
     assert_eq!(table.apply(grant), Err(Refusal::NotCounted("c".into())));
@@ -155,7 +155,7 @@ fn only_a_counted_replica_in_its_latest_run_is_granted() {
 }
 
 #[test]
-fn what_a_holder_proposed_commits_late_without_harm() {
+fn holder_proposal_that_commits_late_is_refused() {
     let mut table = Table::new();
     let (late_drop, drop) = (table.drop("b"), table.drop("b"));
     table.apply(drop).unwrap();
@@ -221,7 +221,7 @@ fn a_node_with_another_disk_is_not_granted_again() {
 }
 
 #[test]
-fn what_an_operator_was_shown_may_be_old_news() {
+fn forced_grant_accepts_any_generation_until_the_new_one_is_durable() {
     let mut table = Table::new();
     let force = table.force("b", &["a"], Some(LEADER));
     table.apply(force).unwrap();
@@ -242,7 +242,7 @@ fn a_daemon_that_has_not_restarted_is_the_better_candidate() {
 }
 
 #[test]
-fn a_word_for_a_disk_that_is_no_good_changes_nothing() {
+fn forced_grant_is_undone_if_the_disk_is_unusable() {
     let mut table = Table::new();
     let before = table.record();
     let force = table.force("b", &["a"], Some(LEADER));

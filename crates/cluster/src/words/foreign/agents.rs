@@ -179,7 +179,7 @@ pub(super) fn replace_plugin(kind: &mut String, parameters: &mut Pairs) -> Resul
         }
     }
     (*agent).clone_into(kind);
-    
+
     Ok(Some(Step::Warning(format!(
         "the plugin {plugin} is replaced by {agent}; check its parameters with `shimai stonith describe {agent}`"
     ))))
