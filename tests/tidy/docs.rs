@@ -62,7 +62,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/operations.md", 19),
     ("docs/guide/pacemaker.md", 2),
     ("docs/guide/services.md", 2),
-    ("docs/guide/shared-storage.md", 12),
+    ("docs/guide/shared-storage.md", 8),
     ("docs/guide/split-brain.md", 2),
     ("docs/guide/troubleshooting.md", 3),
     ("docs/install.md", 3),
