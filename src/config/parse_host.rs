@@ -202,7 +202,7 @@ impl Cursor {
         }
         self.sign(';')?;
         if let Some(first) = earlier {
-            self.remark(&first, format!("{word} is written again at {place}; the last one counts"));
+            self.remark(&first, format!("{word} is set again at {place}; the last value applies"));
         }
         Ok(true)
     }

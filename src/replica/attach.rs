@@ -571,7 +571,7 @@ impl Resource {
         fits(sectors, disk.layout.usable_sectors.min(disk.facts.data_bytes / SECTOR_BYTES))?;
         if sectors < own && state.remembered >= DiskState::Outdated && !data_is_reachable && !is_primary {
             if let Some(peer) = (0..self.peers.len()).find(|peer| self.could_grow_there(volume, *peer, own)) {
-                let reason = "a disk has come that has grown without it: sizes are agreed on anew";
+                let reason = "an attached disk has grown since the last handshake; negotiating the size again";
                 self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
                 return self.settle_size(volume, false);
             }

@@ -211,7 +211,7 @@ impl Resource {
     /// not count as back, and must delay neither the `fence-peer` result nor an operator.
     pub(super) fn end_silent_handshake(&mut self, peer: usize) {
         if self.peers[peer].link().is_some_and(|link| !matches!(link.phase, Phase::Up)) {
-            let reason = "it has taken the call and not told what it has";
+            let reason = "the peer accepted the connection but did not send its state";
             self.lose_connection(peer, ConnectionState::Timeout, reason);
         }
     }

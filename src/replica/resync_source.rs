@@ -114,7 +114,7 @@ impl Resource {
         }
         if view.conn == ConnectionState::Connected && view.pdsk != DiskState::UpToDate {
             // The target would request only the added space and the blocks it knows are bad, then claim to be UpToDate.
-            let reason = "the volume has grown beside a disk that lacks more than that: bitmaps are exchanged anew";
+            let reason = "the volume grew while the peer's disk had other blocks out of sync; exchanging bitmaps again";
             return self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
         if self.part_from_target(volume, peer) {

@@ -2,7 +2,7 @@
 //! (`docs/guide/backup.md`).
 //!
 //! ```text
-//!   FOLDER/RESOURCE/000001/volume-0.qcow2  ◄── backing file ──  000002/volume-0.qcow2  ◄── …
+//!   DIRECTORY/RESOURCE/000001/volume-0.qcow2  ◄── backing file ──  000002/volume-0.qcow2  ◄── …
 //! ```
 //!
 //! Invariants: a backup gets its number only when all its volumes are durable, and only then is the previous backup's
@@ -42,7 +42,7 @@ pub enum Backups {
 pub struct Backup {
     /// Name of the resource
     pub resource: String,
-    /// The backup is written to FOLDER/RESOURCE/NUMBER
+    /// The backup is written to DIRECTORY/RESOURCE/NUMBER
     pub folder: PathBuf,
     /// Take a full backup, which does not depend on earlier ones
     #[arg(long)]
@@ -57,7 +57,7 @@ pub struct Backup {
 pub struct Restore {
     /// The resource to overwrite
     pub resource: String,
-    /// FOLDER/RESOURCE/NUMBER, or FOLDER/RESOURCE for the latest backup
+    /// DIRECTORY/RESOURCE/NUMBER, or DIRECTORY/RESOURCE for the latest backup
     pub backup: PathBuf,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]

@@ -9,7 +9,7 @@ use super::clients::Client;
 /// The default of `--patience` in seconds, enough for a cluster on ordinary machines.
 const PATIENCE: u64 = 60;
 
-/// How a drill is done and told, here and in the demonstration.
+/// Options that the drill and the cluster demo share.
 #[derive(Args, Clone, Debug)]
 pub struct Manner {
     /// Run only the scenarios whose description has one of these words, such as `power,arbiter`
