@@ -21,12 +21,16 @@ use std::time::Duration;
 use super::member::{self, Notes, folder};
 use super::member_backup::Backup;
 use super::node::{Ending, Node};
+use crate::cluster::grants::SELF_STOP;
 use crate::cluster::timeline::words;
 use crate::io::{date::date, files};
 use crate::manager::{Manager, joining};
 
 /// The pause before the store, or a rejoin, is tried again.
 const RETRY: Duration = Duration::from_secs(2);
+
+/// The time that the controller gets to kill the services that have not stopped within [`SELF_STOP`].
+const KILL_MARGIN: Duration = Duration::from_secs(10);
 
 /// How often the credentials are compared with their copy while the manager runs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -165,7 +169,13 @@ async fn withdraw(node: &Arc<Node>, manager: Arc<Manager>) -> bool {
         Some(why) => node.recovery.report(unusable(&why)),
         None => tracing::warn!("the cluster continued without this node's log, so this node rejoins with an empty one"),
     }
-    if manager.retire().await {
+    // The other members assume that a service which does not stop is killed, so the controller must run that long.
+    let deadline = tokio::time::Instant::now() + SELF_STOP + KILL_MARGIN;
+    let mut is_empty = manager.retire().await;
+    while !is_empty && !is_superseded && tokio::time::Instant::now() < deadline {
+        is_empty = manager.retire().await;
+    }
+    if is_empty {
         manager.stand_down().await;
     }
     drop(manager);

@@ -58,7 +58,10 @@ impl Manager {
     /// [`stand_down`](Self::stand_down).
     pub async fn retire(&self) -> bool {
         let mut quorum = self.consensus.has_quorum();
-        let is_back = async { _ = quorum.wait_for(|has| *has && !*self.consensus.is_superseded().borrow()).await };
+        // A store failure is published before the loss of quorum that it causes.
+        let (is_superseded, failure) = (self.consensus.is_superseded(), self.consensus.store_failure());
+        let is_back =
+            async { _ = quorum.wait_for(|has| *has && !*is_superseded.borrow() && failure.borrow().is_none()).await };
         tokio::select! {
             rest = self.come_to_rest() => rest == Rest::Empty,
             () = is_back => false,
