@@ -285,7 +285,8 @@ impl Journal {
 
     /// Whether another process has removed or changed the log or its end mark.
     pub(super) fn needs_repair(&self) -> bool {
-        let is_intact = |mark: &EndMark| mark.is_intact() && self.stamp == Stamp::of(&self.path);
+        let is_intact =
+            |mark: &EndMark| mark.is_intact() && self.stamp.is_some() && self.stamp == Stamp::of(&self.path);
         !self.is_broken && self.mark.as_ref().is_some_and(|mark| !is_intact(mark))
     }
 
