@@ -16,7 +16,7 @@ use super::status::{Record, Status, code};
 use super::words::draft;
 
 /// Exit codes of a shell for a program that is not executable, and for one that does not exist.
-const SHELL_CANNOT_RUN: [u8; 2] = [126, 127];
+pub(crate) const SHELL_CANNOT_RUN: [u8; 2] = [126, 127];
 
 /// Whether an exit code means that the operation cannot be carried out as configured, as opposed to having failed.
 pub(crate) fn is_rejection(exit: u8) -> bool {

@@ -236,7 +236,12 @@ fn blocked_resource_can_be_deleted_and_created_again() {
 #[test]
 fn resource_with_rejected_parameters_runs_after_they_are_corrected() {
     for mode in ["2", "5", "6", "127"] {
-        let cluster = after(&[WEB, &format!("resource update web mode={mode}"), "resource update web mode=good"]);
+        let mut cluster = after(&[WEB, &format!("resource update web mode={mode}"), "resource update web mode=good"]);
+        if mode == "127" {
+            // That start may have launched the service, so the failed stop blocks it until a cleanup.
+            assert!(cluster.failure("a", "web").contains("may still be running"));
+            cluster.run("cleanup");
+        }
         assert_eq!((cluster.role("web", 0), cluster.fenced), (Role::Started, Vec::new()), "{mode}");
         let cluster =
             after(&[&format!("resource create web ocf:lab:model mode={mode}"), "resource update web mode=good"]);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::agent::answer::{is_expected, words};
 use crate::agent::{Answer, Call};
-use crate::misconfiguration::is_rejection;
+use crate::misconfiguration::{SHELL_CANNOT_RUN, is_rejection};
 use crate::status::code;
 
 /// A stop that exceeds a shorter timeout than this says nothing about the health of its node.
@@ -43,7 +43,8 @@ impl Activity {
         let is_running = |exit| is_expected(exit, code::OK) || is_expected(exit, code::PROMOTED);
         match (call.operation.as_str(), exit) {
             ("start" | "migrate_from" | "promote", Some(code::OK)) => Self::Confirmed,
-            ("start", Some(exit)) if is_rejection(exit) => Self::Absent,
+            // A script can fail on a missing command after it has launched its server.
+            ("start", Some(exit)) if is_rejection(exit) && !SHELL_CANNOT_RUN.contains(&exit) => Self::Absent,
             ("start" | "migrate_from", _) => Self::Unconfirmed,
             ("stop", Some(code::OK)) => Self::Unknown,
             ("monitor", Some(code::NOT_RUNNING)) if is_probe(call) => Self::Unknown,
@@ -91,4 +92,30 @@ fn described(answer: &Answer) -> &str {
 fn may_still_run(answer: &Answer) -> String {
     let cause = described(answer);
     format!("{cause}; the resource may still be running on this node")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn call(operation: &str) -> Call {
+        Call {
+            service: "web".into(),
+            agent: "ocf:test:web".into(),
+            operation: operation.into(),
+            interval: Duration::ZERO,
+            timeout: Duration::from_secs(20),
+            parameters: Default::default(),
+            meta: Default::default(),
+            check_level: None,
+        }
+    }
+
+    #[test]
+    fn rejected_stop_succeeds_only_if_the_start_cannot_have_launched_the_service() {
+        for (exit, expected) in [(code::NOT_INSTALLED, code::OK), (code::NOT_CONFIGURED, code::OK), (127, 127)] {
+            let activity = Activity::Unknown.after(&call("start"), Some(exit));
+            assert_eq!(activity.interpret(&call("stop"), Answer::of(exit)).code, Some(expected), "{exit}");
+        }
+    }
 }
