@@ -82,7 +82,13 @@ fn start_writer() -> Option<(Sender<Update>, JoinHandle<()>)> {
             if let Err(error) = files::replace(&path, known.to_string().as_bytes()) {
                 tracing::warn!(%error, "cannot write {}", path.display());
                 // The old contents would make a stale peer look current. Removing a file also works on a full file system.
-                let _ = std::fs::remove_file(&path);
+                let sync = |()| std::fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all();
+                if let Err(error) = std::fs::remove_file(&path).and_then(sync)
+                    && error.kind() != ErrorKind::NotFound
+                {
+                    let path = path.display();
+                    tracing::error!(%error, "cannot remove {path}; after a restart, attach this disk before you promote the peer");
+                }
             }
         }
     };
