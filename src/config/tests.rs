@@ -49,7 +49,7 @@ fn no_error_repeats_a_part_of_the_secret() {
 }
 
 #[test]
-fn long_secret_is_used_whole_in_a_file_for_drbd_8() {
+fn long_secret_is_accepted_in_a_file_for_drbd_8() {
     let secret = "sesame".repeat(11);
     let config = good(&format!("resource r {{ net {{ cram-hmac-alg sha1; shared-secret {secret}; }} {TWO} }}"));
     assert_eq!(config.resolve("r", "alice").unwrap().peers[0].net.shared_secret, Some(secret));
