@@ -87,7 +87,8 @@ impl Shared {
         if !journal.needs_repair() {
             return Ok(());
         }
-        tracing::warn!("the cluster log in {} was removed or changed; rewriting it from memory", self.folder.display());
+        let path = self.folder.join("log");
+        tracing::error!("{} or its end mark was removed or changed; rewriting both from memory", path.display());
         create_folder(&self.folder)?;
         // The lock may be on a directory that was removed.
         let mut lock = held(&self.lock);

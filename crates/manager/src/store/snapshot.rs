@@ -80,7 +80,7 @@ impl SnapshotFile {
     pub(super) fn repair(&self) -> io::Result<()> {
         let mut writer = held(&self.writer);
         let Some(latest) = self.latest().filter(|_| writer.stamp != Stamp::of(&self.path)) else { return Ok(()) };
-        tracing::warn!("{} was removed or changed; rewriting it from memory", self.path.display());
+        tracing::error!("{} was removed or changed; rewriting it from memory", self.path.display());
         self.write(&mut writer, &latest)
     }
 
