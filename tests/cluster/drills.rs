@@ -111,7 +111,7 @@ fn a_cluster_is_drilled_from_its_arbiter_and_is_as_before_afterwards() {
     let plan = lab.nodes[ARBITER].shimai(&drill);
     assert_eq!(plan.exit, Some(1), "{plan:?}");
     assert!(
-        plan.out.contains("serving node: its network is disconnected") && plan.err.contains("--confirm lab"),
+        plan.out.contains("serving node: its network cable is pulled") && plan.err.contains("--confirm lab"),
         "{plan:?}"
     );
     assert!(lab.is_primary(0), "a plan changes nothing");

@@ -215,11 +215,11 @@ fn restore_is_refused_without_yes_while_in_use_or_from_a_damaged_chain() {
     drop(client);
     cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
     assert!(cluster.a.refused(&["restore", RESOURCE, &last], 1).contains("--yes"));
-    assert!(cluster.b.ok(&["restore", "--dry-run", RESOURCE, &last]).contains("is whole"));
+    assert!(cluster.b.ok(&["restore", "--dry-run", RESOURCE, &last]).contains("is intact"));
     write_at(&file(&cluster, 1, 0), 2 << 16, &[0]);
     refused(&cluster.a, "000001/volume-0.qcow2: its checksum is wrong");
     make_sparse(&file(&cluster, 1, 0), 100);
-    refused(&cluster.a, "cut short");
+    refused(&cluster.a, "truncated");
     assert!(contents(&cluster.a) == before);
     backup(&cluster, &cluster.b, "full");
 }

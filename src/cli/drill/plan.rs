@@ -42,7 +42,7 @@ const FAULTS: &[(Fault, &str, &str)] = &[
     (Fault::KillDaemon, "kill-daemon", "its daemon is killed"),
     (Fault::HaltDaemon, "halt-daemon", "its daemon is paused"),
     (Fault::LoseNode, "lose-node", "loses its power"),
-    (Fault::Unplug, "unplug", "its network is disconnected"),
+    (Fault::Unplug, "unplug", "its network cable is pulled"),
     (Fault::Deafen, "deafen", "receives from no other member"),
     (Fault::Mute, "mute", "cannot send to any other member"),
     (Fault::Part, "part", "cannot reach each other"),

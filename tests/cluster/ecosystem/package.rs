@@ -62,7 +62,7 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     let client = Verifier::start(&room, "10.77.0.100");
     (0..3).for_each(|side| _ = fs::copy(&*PACKAGE, room.path(side, "/shimai.deb")).unwrap());
     room.sh(1, "cd /var/lib/shimai && echo '{' >proofs.json && head -c 200 /dev/urandom | dd of=cluster/log bs=1 seek=40 conv=notrunc");
-    assert_eq!(room.follow(OPERATIONS, "Upgrade").matches("shimaid goes on as it is").count(), 3);
+    assert_eq!(room.follow(OPERATIONS, "Upgrade").matches("shimaid keeps running the old version").count(), 3);
     room.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
     room.both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
     client.goes_on();
