@@ -40,7 +40,7 @@ const FAULTS: &[(Fault, &str, &str)] = &[
     (Fault::Move, "move", "the volume is moved away"),
     (Fault::Standby, "standby", "put in standby"),
     (Fault::KillDaemon, "kill-daemon", "its daemon is killed"),
-    (Fault::HaltDaemon, "halt-daemon", "its daemon is paused"),
+    (Fault::HaltDaemon, "halt-daemon", "its daemon stands still"),
     (Fault::LoseNode, "lose-node", "loses its power"),
     (Fault::Unplug, "unplug", "its network cable is pulled"),
     (Fault::Deafen, "deafen", "receives from no other member"),

@@ -169,7 +169,7 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
 /// A script that checks that `map` refuses a device in use, fails requests after their timeout, and exits when its
 /// device is disconnected.
 const MAP: &str = r#"set -ex
-    for d in nbd1 nbd0; do shimai map nbd://10.77.0.100/data/0 /dev/$d 2>&1 | grep 'in use for something else'; done
+    for d in nbd1 nbd0; do shimai map nbd://10.77.0.100/data/0 /dev/$d 2>&1 | grep 'in use by another program'; done
     shimai map nbd://10.77.0.100/other /dev/nbd2 2>&1 | grep 'refused the export'
     shimai map --open-timeout 10 nbd://10.77.0.100/other /dev/nbd2 2>&1 | grep -c 'refused the export' | grep -x 2
     nbd-client -d /dev/nbd1

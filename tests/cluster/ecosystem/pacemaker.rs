@@ -234,7 +234,7 @@ fn a_killed_agent_and_maintenance_do_no_harm_and_a_split_brain_is_refused() {
     at_rest(&room);
     room.both("sed -i 's/^PATIENCE_SECONDS=.*/PATIENCE_SECONDS=8/' /usr/lib/shimai/fence-peer");
     room.network.part(0, 1);
-    room.wait(1 - primary, "journalctl -u shimaid | grep 'neither answers nor was fenced'");
+    room.wait(1 - primary, "journalctl -u shimaid | grep 'does not respond and was not fenced'");
     room.sh(1 - primary, "! shimai check primary");
     room.sh(primary, "shimai check read-write | grep suspended");
     room.network.heal();
