@@ -90,7 +90,8 @@ impl World {
             self.wait("the demotion", |world| world.operator.is_answered());
         }
         if self.can_repair_online() && self.rng.operator.coin() {
-            self.wait("the demotion at the peer", Self::is_whole);
+            let knows_of_it = |world: &Self| world.facts(primary, 0).is_some_and(|it| it.peer_role != Role::Primary);
+            self.wait("the demotion at the peer", |world| world.is_whole() && knows_of_it(world));
             for volume in 0..self.volumes() {
                 self.request_repair(volume);
                 self.wait("the online repair", Self::is_whole);
