@@ -29,7 +29,7 @@ fn policy_exec_places_services_and_invalid_output_is_ignored() {
     assert!(told.contains(r#""shop":{"running_on":["alpha"]"#), "{told}");
 
     answers(&shop, r#"{"shop": ["alpha", "charlie"]}"#);
-    shop.says("cluster status", r#"policy-exec is not followed: it wants shop on "charlie""#);
+    shop.says("cluster status", r#"the result of policy-exec is ignored: it places shop on "charlie""#);
     shop.does(&[]);
     answers(&shop, r#"{"shop": []}"#);
     shop.does(&["stop bravo"]);

@@ -73,7 +73,7 @@ fn manager_does_not_promote_with_a_peer_without_grants() {
     lab.types(0, "resource create data volume promotable");
     lab.wait_to_read(0, "why data", "peer-kind=kernel");
     lab.types(0, "resource update data peer-kind=kernel");
-    lab.wait_to_read(0, "status", "write fencing resource-and-stonith");
+    lab.wait_to_read(0, "status", "set fencing resource-and-stonith");
     lab.nodes[0].edit_config("net {", "net { fencing resource-and-stonith;");
     lab.types(0, "resource cleanup data");
     lab.wait_to_read(0, "dstate data", "UpToDate/UpToDate");
