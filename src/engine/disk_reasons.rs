@@ -22,6 +22,8 @@ pub(super) struct DiskReasons {
     volumes: Vec<Option<String>>,
     /// The attach and detach commands in progress, each with its volume and stage.
     commands: BTreeMap<CommandId, (usize, Aim)>,
+    /// The `down` command that is running or has succeeded. It detaches all disks.
+    down: Option<CommandId>,
 }
 
 /// The kind and stage of a command on a disk.
@@ -36,7 +38,15 @@ pub(super) enum Aim {
 
 impl DiskReasons {
     pub(super) fn new(volumes: usize) -> Self {
-        Self { volumes: vec![None; volumes], commands: BTreeMap::new() }
+        Self { volumes: vec![None; volumes], commands: BTreeMap::new(), down: None }
+    }
+
+    pub(super) fn begin_down(&mut self, id: CommandId) {
+        self.down.get_or_insert(id);
+    }
+
+    pub(super) fn is_going_down(&self) -> bool {
+        self.down.is_some()
     }
 
     /// Registers an attach or detach command that has started.
@@ -46,6 +56,7 @@ impl DiskReasons {
 
     /// Records the result of a command, if it was an attach or detach.
     pub(super) fn complete(&mut self, id: CommandId, result: &Result<(), Refusal>) {
+        self.down = self.down.filter(|down| *down != id || result.is_ok());
         match (self.commands.remove(&id), result) {
             (Some((volume, Aim::Open | Aim::Attach)), Ok(())) => self.set(volume, None),
             (Some((volume, Aim::Open | Aim::Attach)), Err(refusal)) => self.set(volume, Some(refusal.sentence.clone())),

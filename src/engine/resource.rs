@@ -623,6 +623,9 @@ impl ResourceLoop {
         if let Command::Detach { volume, .. } = &command {
             self.reasons.begin(id, *volume, Aim::Detach);
         }
+        if matches!(command, Command::Down) {
+            self.reasons.begin_down(id);
+        }
         self.events.push_back(Event::Command { id, command });
     }
 

@@ -180,6 +180,8 @@ fn advice_for_a_stopped_copy_is_accepted_on_every_member_and_starts_it() {
         follow_advice(&lab, side, "data", cure);
         wait_for_health(&lab, "Health: OK");
     }
+    let events = storage_events(&lab, ARBITER);
+    assert!(!events.iter().any(|event| event.contains("failed")), "an orderly stop is not a failure: {events:?}");
 }
 
 #[test]

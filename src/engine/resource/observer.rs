@@ -43,7 +43,8 @@ impl Observer {
 impl ResourceLoop {
     /// Called after each pass of the loop. The steps of `down` are not reported.
     pub(super) fn notify_observer(&mut self) {
-        let Some(observer) = self.observer.as_ref().filter(|_| matches!(self.stopping, Stopping::No)) else { return };
+        let is_running = matches!(self.stopping, Stopping::No) && !self.reasons.is_going_down();
+        let Some(observer) = self.observer.as_ref().filter(|_| is_running) else { return };
         if self.resource.conditions().eq(observer.seen.iter().copied()) {
             return;
         }
