@@ -182,6 +182,7 @@ fn service_obeys_relocate_freeze_maintenance_and_migration_threshold() {
     shop.does(&["stop alpha", "start bravo"]);
     shop.refuses("resource restart shop alpha", "is not running on alpha");
     shop.types("resource restart shop bravo");
+    assert!(!shop.types("config show").contains("for-restart"), "a move must not be blocked");
     shop.does(&["stop bravo", "start bravo"]);
     shop.says("service leftovers shop", "alpha: nothing was found\nbravo: shop: its agent reports that it is running");
 

@@ -46,6 +46,12 @@ impl Manager {
         self.amend(|it| restart.start(it), &format!("resource restart {service}: starting"), &by).await?;
         stopped?;
         self.wait(&service, node.as_deref(), Goal::Started, &tell).await?;
+        let written = effective::written(&self.consensus().state().borrow());
+        let mut finished = written.clone();
+        restart.finish(&mut finished);
+        if finished != written {
+            self.amend(|it| restart.finish(it), &format!("resource restart {service}: finished"), &by).await?;
+        }
         Ok(format!("{service} was restarted"))
     }
 

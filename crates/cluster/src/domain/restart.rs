@@ -87,4 +87,9 @@ impl Restart {
         }
         configuration.locations.extend(self.ties.iter().map(|tie| Location { is_temporary: true, ..tie.clone() }));
     }
+
+    /// Removes the temporary locations once the service runs again, so that they cannot block a move that follows.
+    pub fn finish(&self, configuration: &mut Configuration) {
+        configuration.locations.retain(|it| !self.ties.iter().any(|tie| tie.id == it.id));
+    }
 }
