@@ -275,7 +275,10 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
         manager.stand_down().await;
     }
     drop(current);
-    end(node).await?;
+    if let Err(problem) = end(node).await {
+        let cure = "the manager has stopped, so stop the volume's clients and unmount it by hand";
+        return refuse(format!("{problem}; {cure}"), Some(&format!("cluster destroy --force --confirm {name}")));
+    }
     std::fs::remove_dir_all(&folder)
         .map_err(|source| Problem::System { action: format!("remove {}", folder.display()), source })?;
     Ok("this node has left the cluster; its volumes are down, and their data is unchanged".to_owned())

@@ -184,11 +184,15 @@ pub(super) async fn stop(node: &Arc<Node>) -> Result<(), Problem> {
     if let Some(manager) = manager {
         manager.stop().await;
     }
-    let names = node.unmanage();
-    for name in names {
-        operate::bring_down(node, &name, &Out::unread()).await?;
+    let mut result = Ok(());
+    for (name, charge) in node.unmanage() {
+        if let Err(problem) = operate::bring_down(node, &name, &Out::unread()).await {
+            // It is still up, so the next attempt must find it.
+            node.manage(&name, charge);
+            result = result.and(Err(problem));
+        }
     }
-    Ok(())
+    result
 }
 
 /// Moves this node's services to other nodes before the daemon exits.

@@ -160,9 +160,9 @@ impl Node {
         self.managed().remove(name);
     }
 
-    /// Removes all resources from the cluster manager's control, and returns their names.
-    pub(super) fn unmanage(&self) -> Vec<String> {
-        std::mem::take(&mut *self.managed()).into_keys().collect()
+    /// Removes all resources from the cluster manager's control, and returns them.
+    pub(super) fn unmanage(&self) -> Vec<(String, Charge)> {
+        std::mem::take(&mut *self.managed()).into_iter().collect()
     }
 
     /// Whether grants control promotion of the resource. Returns `None` unless the cluster manager runs it.
