@@ -243,8 +243,11 @@ fn resource_with_rejected_parameters_runs_after_they_are_corrected() {
             cluster.run("cleanup");
         }
         assert_eq!((cluster.role("web", 0), cluster.fenced), (Role::Started, Vec::new()), "{mode}");
-        let cluster =
+        let mut cluster =
             after(&[&format!("resource create web ocf:lab:model mode={mode}"), "resource update web mode=good"]);
+        if mode == "127" {
+            cluster.run("cleanup");
+        }
         assert_eq!((cluster.role("web", 0), cluster.fenced), (Role::Started, Vec::new()), "created with {mode}");
     }
 }

@@ -94,7 +94,7 @@ pub enum Unfit {
     #[error("only a primitive resource can be a group member")]
     NotForGroups,
     /// The service is inside this group or clone, and must be taken out first.
-    #[error("it is already in {0}")]
+    #[error("it is part of {0}")]
     IsIn(String),
     /// The service is not a member of this group.
     #[error("it is not in {0}")]

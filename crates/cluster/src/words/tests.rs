@@ -404,7 +404,7 @@ fn errors_name_the_argument_and_the_valid_choices() {
         ("service recovery web restart max-restarts=3", "max-restarts: it also needs per=TIME"),
         ("service recovery web relocate per=3", "per: it also needs the recovery `restart`"),
         ("domain create d a:0", "a cannot be \"0\"; expected a priority from 1 (the highest) to 100"),
-        ("service update files exclusive=true", "files: it is already in shop"),
+        ("service update files exclusive=true", "files: it is part of shop"),
         ("resource op add web monitor interval=10s", "web has two operations monitor with the interval 10s"),
     ];
     for (line, expected) in cases {
