@@ -211,7 +211,9 @@ fn keep_option(pair: &mut Element, warnings: &mut Vec<Warning>) -> bool {
 /// unless its own value has a decimal point.
 fn mark_integer_comparison(expression: &mut Element) {
     let value = expression.attribute("value").and_then(|value| value.parse::<i64>().ok());
-    if let Some(value) = value.filter(|_| expression.attribute("type") == Some("integer")) {
+    // `eq` and `ne` compare text by default, so their type needs no mark.
+    let is_ordering = !matches!(expression.attribute("operation"), Some("eq" | "ne"));
+    if let Some(value) = value.filter(|_| is_ordering && expression.attribute("type") == Some("integer")) {
         expression.set("value", &format!("{value}.0"));
     }
 }
