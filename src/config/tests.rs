@@ -432,7 +432,7 @@ fn relations(sections: &str) -> Vec<String> {
     let lints = config
         .lint(None, &served())
         .into_iter()
-        .filter(|lint| !lint.sentence.contains("yet") && !lint.sentence.contains("not served"));
+        .filter(|lint| !lint.sentence.contains("yet") && !lint.sentence.contains("not supported"));
     lints.map(|lint| format!("{}: {}", lint.line, lint.sentence)).collect()
 }
 

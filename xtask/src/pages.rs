@@ -16,7 +16,7 @@ fn text_of(path: &Path, extension: &str) -> String {
     }
 }
 
-/// Checks that everything named in the command `line` exists. `tests` is the source text of all tests.
+/// Checks that everything named in the command `line` exists. `tests` is the source text of all tests and benchmarks.
 fn look_up(line: &str, tests: &str) -> Result<()> {
     let (variables, command) = line.split_once("cargo ").unwrap_or_default();
     for (name, _) in variables.split(' ').filter_map(|it| it.split_once('=')) {
@@ -42,7 +42,7 @@ fn look_up(line: &str, tests: &str) -> Result<()> {
 
 #[test]
 fn steps_tests_and_variables_that_the_pages_name_are_there() {
-    let tests = text_of("tests".as_ref(), "rs");
+    let tests = ["tests", "xtask/src/bench"].map(|it| text_of(it.as_ref(), "rs")).concat();
     let pages = ["README.md", "README.ja.md", "ARCHITECTURE.md", "docs"].map(|it| text_of(it.as_ref(), "md")).concat();
     let lines: Vec<&str> = pages.split(['`', '\n']).filter(|it| it.contains("cargo ")).collect();
     assert!(lines.len() > 30, "{lines:?}");
