@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::harness::Options;
 use crate::harness::load::Dice;
 use crate::harness::nbd::Nbd;
+use crate::harness::wait::LONG;
 use crate::pair::{DEVICE, Lab, Pair, Side, bytes, options};
 
 /// The size of the range that both nodes write at random.
@@ -57,9 +58,17 @@ fn collide(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], grain: u64) {
     );
     pair.kernel()
         .sh(&format!("cd /run && rm -f fio.* && ({job} > fio.log 2>&1; echo $? > fio.exit) > /dev/null 2>&1 &"));
-    let answered = scribble(&mut pair.export(), 11, sizes, grain, Instant::now() + LOAD_TIME);
+    // On a busy machine fio starts late, so keep writing until it has finished.
+    let (mut export, mut answered, deadline) = (pair.export(), 0, Instant::now() + LONG);
+    for seed in 11.. {
+        answered += scribble(&mut export, seed, sizes, grain, Instant::now() + LOAD_TIME / 2);
+        if pair.kernel().try_sh("test -s /run/fio.exit").exit == 0 {
+            break;
+        }
+        assert!(Instant::now() < deadline, "fio has not finished");
+    }
+    drop(export);
     assert!(answered > 50, "{answered} writes of ours");
-    pair.wait("the kernel's load is over", |_, _| pair.kernel().try_sh("test -s /run/fio.exit").exit == 0);
     let printed = pair.kernel().sh("cat /run/fio.log");
     assert_eq!(pair.kernel().sh("cat /run/fio.exit").trim(), "0", "{printed}");
     println!("{actor} was dialled: {answered} writes of ours; {}", summary(&printed));
@@ -68,7 +77,10 @@ fn collide(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], grain: u64) {
     for complaint in ["Timed out", "timeout"] {
         assert!(!log.contains(complaint), "{complaint}\n{log}");
     }
-    assert!(log.contains("Concurrent writes detected") || grain == 4096, "they met");
+    assert!(
+        log.contains("Concurrent writes detected") || grain == 4096,
+        "the writes of the two nodes never overlapped"
+    );
 }
 
 fn summary(printed: &str) -> String {
