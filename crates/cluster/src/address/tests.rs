@@ -20,19 +20,19 @@ const fn until(milliseconds: u64) -> Lease {
 }
 
 /// A scenario fixture: a `Holder` whose kernel requests succeed immediately.
-struct Story {
+struct Scenario {
     holder: Holder,
     actions: Vec<Action>,
 }
 
-impl Story {
+impl Scenario {
     fn start(now: u64, lease: Lease, link: Link, is_there: bool) -> Self {
         let mut actions = Vec::new();
         let address = "192.0.2.10".parse().unwrap();
         let holder = Holder::start(at(now), address, lease, link, (true, is_there), &mut actions);
-        let mut story = Self { holder, actions };
-        story.serve(at(now), 0);
-        story
+        let mut scenario = Self { holder, actions };
+        scenario.serve(at(now), 0);
+        scenario
     }
 
     fn serve(&mut self, now: Instant, from: usize) {
@@ -55,7 +55,7 @@ impl Story {
         let mut seen = Vec::new();
         let mut now = 0;
         loop {
-            seen.extend(self.actions.drain(..).map(|action| (now, word(&action))));
+            seen.extend(self.actions.drain(..).map(|action| (now, describe(&action))));
             match self.holder.next_deadline().filter(|due| *due <= at(to)) {
                 Some(due) => now = due.as_nanos() / 1_000_000,
                 None => return seen,
@@ -64,12 +64,12 @@ impl Story {
         }
     }
 
-    fn words(&mut self) -> String {
-        self.actions.drain(..).map(|action| word(&action)).collect::<Vec<_>>().join(", ")
+    fn take_actions(&mut self) -> String {
+        self.actions.drain(..).map(|action| describe(&action)).collect::<Vec<_>>().join(", ")
     }
 }
 
-fn word(action: &Action) -> String {
+fn describe(action: &Action) -> String {
     match action {
         Action::Ask => "ask".into(),
         Action::Put { is_new, seconds } => {
@@ -79,14 +79,14 @@ fn word(action: &Action) -> String {
         Action::Announce => "announce".into(),
         Action::Remove => "remove".into(),
         Action::Started(Ok(())) => "started".into(),
-        Action::Started(Err(words)) | Action::Warn(words) => words.clone(),
+        Action::Started(Err(message)) | Action::Warn(message) => message.clone(),
     }
 }
 
 #[test]
 fn address_is_probed_three_times_then_announced_with_growing_pauses() {
-    let mut story = Story::start(0, Lease::Permanent, Link::Up, false);
-    let seen = story.run(80_000);
+    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, false);
+    let seen = scenario.run(80_000);
     let expected = [
         (0, "ask"),
         (100, "ask"),
@@ -106,8 +106,8 @@ fn address_is_probed_three_times_then_announced_with_growing_pauses() {
 
 #[test]
 fn address_is_renewed_while_a_second_of_lease_is_left_and_removed_at_expiry() {
-    let mut story = Story::start(0, until(2_000), Link::Up, true);
-    let mut seen = story.run(5_000);
+    let mut scenario = Scenario::start(0, until(2_000), Link::Up, true);
+    let mut seen = scenario.run(5_000);
     seen.retain(|(_, what)| what != "announce");
     let expected = [
         (0, "keep 1 s"),
@@ -121,93 +121,93 @@ fn address_is_renewed_while_a_second_of_lease_is_left_and_removed_at_expiry() {
     ];
     assert_eq!(seen, expected.map(|(at, what)| (at, what.to_owned())));
     // A renewed lease restores the address, but only after probing.
-    story.tell(2_500, Event::Extended(at(9_000)));
-    let seen = story.run(2_900);
+    scenario.tell(2_500, Event::Extended(at(9_000)));
+    let seen = scenario.run(2_900);
     assert_eq!(seen.iter().map(|(_, what)| what.as_str()).collect::<Vec<_>>()[..4], ["ask", "ask", "ask", "take 1 s"]);
 }
 
 #[test]
 fn start_waits_for_a_longer_lease_and_fails_if_it_expires() {
-    let mut story = Story::start(0, until(900), Link::Up, true);
-    assert_eq!(story.words(), "");
-    story.tell(500, Event::Extended(at(1_600)));
-    assert_eq!(story.words(), "keep 1 s, started, announce");
-    let mut story = Story::start(0, until(900), Link::Up, true);
+    let mut scenario = Scenario::start(0, until(900), Link::Up, true);
+    assert_eq!(scenario.take_actions(), "");
+    scenario.tell(500, Event::Extended(at(1_600)));
+    assert_eq!(scenario.take_actions(), "keep 1 s, started, announce");
+    let mut scenario = Scenario::start(0, until(900), Link::Up, true);
     assert_eq!(
-        story.run(2_000)[0].1,
+        scenario.run(2_000)[0].1,
         "cannot add the address 192.0.2.10: the lease expired before the address was added"
     );
 }
 
 #[test]
 fn permanent_address_ignores_lease_extensions() {
-    let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
-    story.words();
-    assert_eq!(story.tell(10, Event::Extended(at(2_000))).words(), "");
-    assert!(story.run(90_000).iter().all(|(_, what)| what == "announce"));
+    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, true);
+    scenario.take_actions();
+    assert_eq!(scenario.tell(10, Event::Extended(at(2_000))).take_actions(), "");
+    assert!(scenario.run(90_000).iter().all(|(_, what)| what == "announce"));
 }
 
 #[test]
 fn address_in_use_fails_the_start_and_names_the_other_mac() {
-    for (is_holder, words) in
+    for (is_holder, message) in
         [(true, "02:00:00:00:00:09 already uses it"), (false, "02:00:00:00:00:09 is also probing for it")]
     {
-        let mut story = Story::start(0, Lease::Permanent, Link::Up, false);
-        story.tell(50, Event::Claimed(Claim { by: OTHER, is_holder }));
-        assert_eq!(story.words(), format!("ask, cannot add the address 192.0.2.10: {words}"));
-        assert_eq!(story.run(100_000), [], "that was all");
+        let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, false);
+        scenario.tell(50, Event::Claimed(Claim { by: OTHER, is_holder }));
+        assert_eq!(scenario.take_actions(), format!("ask, cannot add the address 192.0.2.10: {message}"));
+        assert_eq!(scenario.run(100_000), [], "that was all");
     }
 }
 
 #[test]
 fn address_conflict_is_defended_at_a_limited_rate() {
-    let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
-    story.words();
+    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, true);
+    scenario.take_actions();
     let claim = Event::Claimed(Claim { by: OTHER, is_holder: true });
-    story
+    scenario
         .tell(10, claim.clone())
         .tell(20, claim.clone())
         .tell(9_000, Event::Claimed(Claim { by: OTHER, is_holder: false }));
-    let words = story.words();
+    let message = scenario.take_actions();
     assert!(
-        words.starts_with(
+        message.starts_with(
             "address conflict: 192.0.2.10 is assigned on this node and also used by 02:00:00:00:00:09, announce"
         ),
-        "{words}"
+        "{message}"
     );
-    assert_eq!(words.matches("also used by").count(), 1);
-    story.tell(10_010, claim);
-    assert!(story.words().contains("also used by"));
+    assert_eq!(message.matches("also used by").count(), 1);
+    scenario.tell(10_010, claim);
+    assert!(scenario.take_actions().contains("also used by"));
 }
 
 #[test]
 fn address_is_announced_again_after_link_up_or_a_healed_partition() {
     for link in [Link::NoCarrier, Link::Down] {
-        let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
-        story.tell(60_000, Event::Timer).tell(60_001, Event::Link(link));
-        story.words();
-        assert!(!story.tell(65_000, Event::Timer).words().contains("announce"), "nobody would hear it");
-        story.tell(70_000, Event::Link(Link::Up));
-        assert_eq!(story.words(), "keep for good, announce", "{link:?}");
-        assert_eq!(story.run(71_500).len(), 3, "with growing pauses again");
-        story.tell(72_000, Event::Healed);
-        assert_eq!(story.words(), "announce");
+        let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, true);
+        scenario.tell(60_000, Event::Timer).tell(60_001, Event::Link(link));
+        scenario.take_actions();
+        assert!(!scenario.tell(65_000, Event::Timer).take_actions().contains("announce"), "nobody would hear it");
+        scenario.tell(70_000, Event::Link(Link::Up));
+        assert_eq!(scenario.take_actions(), "keep for good, announce", "{link:?}");
+        assert_eq!(scenario.run(71_500).len(), 3, "with growing pauses again");
+        scenario.tell(72_000, Event::Healed);
+        assert_eq!(scenario.take_actions(), "announce");
     }
-    let mut story = Story::start(0, Lease::Permanent, Link::Down, false);
-    assert_eq!(story.words(), "cannot add the address 192.0.2.10: its interface is down");
+    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Down, false);
+    assert_eq!(scenario.take_actions(), "cannot add the address 192.0.2.10: its interface is down");
 }
 
 #[test]
 fn suspended_process_restores_the_address_only_within_its_lease() {
-    let mut story = Story::start(0, until(10_000), Link::Up, true);
-    story.words();
-    story.tell(4_000, Event::Timer);
-    assert!(story.words().starts_with("keep 1 s, "), "the lease still lasts");
+    let mut scenario = Scenario::start(0, until(10_000), Link::Up, true);
+    scenario.take_actions();
+    scenario.tell(4_000, Event::Timer);
+    assert!(scenario.take_actions().starts_with("keep 1 s, "), "the lease still lasts");
     // The process is suspended between reading the clock and the system call, so it renews after the lease has ended.
-    story.holder.handle(at(4_300), Event::Timer, &mut story.actions);
-    assert_eq!(story.words(), "keep 1 s");
-    story.holder.handle(at(12_000), Event::Put(Ok(())), &mut story.actions);
-    assert!(story.words().contains("remove"));
+    scenario.holder.handle(at(4_300), Event::Timer, &mut scenario.actions);
+    assert_eq!(scenario.take_actions(), "keep 1 s");
+    scenario.holder.handle(at(12_000), Event::Put(Ok(())), &mut scenario.actions);
+    assert!(scenario.take_actions().contains("remove"));
 }
 
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use super::history::{self, Report};
 use super::plan::{Fate, Plan, Reason};
 use super::score::Score;
 use super::status::{Moment, Status};
-use super::words::{self, Command, Wish, draft};
+use super::words::{self, AdminOperation, Command, draft};
 use super::{domain, effective, schedule, volume_definitions};
 
 /// Candidates that are tried. Each costs a run of the scheduler.
@@ -61,10 +61,10 @@ impl Trial {
         let typed: Vec<String> = command.split(' ').map(str::to_owned).collect();
         let change = match words::read(&self.written, &typed).ok()? {
             Command::Edit(change) => *change,
-            Command::Wish(Wish::Operate { service, operation, .. }) => {
+            Command::Wish(AdminOperation::Operate { service, operation, .. }) => {
                 domain::operate(&self.written, &self.status, self.now, (&service, operation, None, false)).ok()?
             }
-            Command::Wish(Wish::Cleanup { services, .. }) => {
+            Command::Wish(AdminOperation::Cleanup { services, .. }) => {
                 for service in services {
                     history::apply(&mut self.status, None, &Report::Cleanup { service: Some(service), node: None });
                 }

@@ -63,7 +63,7 @@ fn run(sample: &mut Sample, line: &str) {
     }
     match words::read(&effective::written(&sample.state), &typed(line)) {
         Ok(Command::Edit(change)) => sample.configure(change.configuration),
-        Ok(Command::Wish(Wish::Cleanup { services, node, .. })) => {
+        Ok(Command::Wish(AdminOperation::Cleanup { services, node, .. })) => {
             services
                 .into_iter()
                 .for_each(|it| sample.report(Report::Cleanup { service: Some(it), node: node.clone() }));

@@ -55,6 +55,7 @@ pub use safety::review;
 pub use table::{VERBS, Verb, explain, help, is_unforced_move, manual};
 pub use text::{LineError, LineFault};
 pub use wait::{Wait, is_wait_option};
+pub(crate) use wish::Wish as AdminOperation;
 pub use wish::{Since, Telling, Wish};
 
 use std::collections::BTreeSet;
