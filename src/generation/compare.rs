@@ -14,7 +14,7 @@ use super::rotation::{is_derived, orphan_sync_id, was_begun_during};
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
 use crate::model::generation_id::GenerationId;
-use crate::model::mutants::mutant;
+use crate::model::mutants::Mutant;
 use crate::model::state::Role;
 
 /// Rules about lost packets at the two ends of a resync exist from this version on.
@@ -118,7 +118,7 @@ fn compare_different(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
         (None, None) if rests_at_unheard_end(peer, own) => plain(Strategy::SourceBitmap, Rule::SelfWentOn),
         (None, None) if went_on_as_source(peer, own) => plain(Strategy::TargetFull, Rule::HistoryPeer),
         (None, None) if went_on_as_source(own, peer) => plain(Strategy::SourceFull, Rule::HistorySelf),
-        (None, None) if mutant(20) => {
+        (None, None) if Mutant::SyncUnknownGeneration.active() => {
             plain(if context.resolve { Strategy::SourceBitmap } else { Strategy::TargetBitmap }, Rule::NothingInCommon)
         }
         (None, None) => compare_unordered(own, peer),

@@ -19,7 +19,7 @@
 use super::tuple::Tuple;
 use crate::model::generation_id::{GenerationId, GenerationSet};
 use crate::model::ids::NodeId;
-use crate::model::mutants::mutant;
+use crate::model::mutants::Mutant;
 
 /// The limit on consecutive resync starts missing from the target's superblock. The target writes it at each start, so
 /// there are few.
@@ -56,7 +56,7 @@ pub fn tuple_of(set: &GenerationSet, peer: usize) -> Tuple {
 /// flags, and neither "just created" nor the current generation. Unlike DRBD 9, this keeps a UUID that another node's
 /// entry also holds, because this protocol does not send those entries to the peer.
 pub fn push(set: &mut GenerationSet, id: GenerationId, rules: HistoryRules) {
-    if id.is_none() || mutant(30) {
+    if id.is_none() || Mutant::ShortGenerationHistory.active() {
         return;
     }
     match rules {
@@ -85,7 +85,7 @@ pub(super) fn push_unchecked(history: &mut [GenerationId], id: GenerationId) {
 /// bitmap's starting point.)
 pub fn new_current(set: &mut GenerationSet, peer: usize, random: u64, primary: bool, rules: HistoryRules) {
     let ended = set.current;
-    if mutant(32) && ended.is_just_created() {
+    if Mutant::NoGenerationOnFreshDisk.active() && ended.is_just_created() {
         return;
     }
     let parent = match rules {

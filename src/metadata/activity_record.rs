@@ -24,7 +24,7 @@ use thiserror::Error;
 
 use super::METADATA_BLOCK_BYTES;
 use super::layout::{Format, Striping};
-use crate::model::mutants::mutant;
+use crate::model::mutants::Mutant;
 use crate::model::units::ExtentIndex;
 
 /// Most slots one record can change.
@@ -143,7 +143,7 @@ impl ActivityRecord {
         }
         let number = input.get_u32();
         let (found, expected) = (input.get_u32(), checksum(block));
-        if found != expected && !mutant(23) {
+        if found != expected && !Mutant::AcceptTornActivityRecord.active() {
             return Err(RecordError::Checksum { expected, found });
         }
         if input.get_u16() == KIND_INITIALISED {

@@ -2,8 +2,9 @@
 //!
 //! A token identifies each waiting write. It is an application write, or a write from a diskless peer.
 
-use super::{Resource, mutant};
+use super::Resource;
 use crate::activity_log::Begin;
+use crate::model::mutants::Mutant;
 use crate::model::units::SectorRange;
 
 const PEER_WRITE: u64 = 1 << 63;
@@ -23,7 +24,7 @@ impl Resource {
     pub(super) fn begin_activity(&mut self, volume: usize, token: u64, range: SectorRange) -> bool {
         let (first, last) = range.extents();
         let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
-        if mutant(1) {
+        if Mutant::WriteWithoutActivityRecord.active() {
             disk.log.set_mode(crate::activity_log::Mode::Disabled);
         }
         disk.log.begin(token, first, last) == Begin::Hot

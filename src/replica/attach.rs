@@ -21,7 +21,6 @@ use super::action::{Action, Area, DiskOperation, LogLevel};
 use super::event::{DeviceFacts, DiskError, RememberedSizes};
 use super::metadata_move::{self, Place};
 use super::metadata_writer::{MetadataWriter, Then};
-use super::mutant;
 use super::refusal::Refusal;
 use super::volume::{Disk, Pending, WRITE_BACK_INTERVAL};
 use crate::activity_log::ActivityLog;
@@ -34,6 +33,7 @@ use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::metadata::layout::{Format, Layout, Placement, superblock_offset};
 use crate::metadata::superblock::{Superblock, SuperblockError, UnverifiedSuperblock};
 use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 
@@ -255,7 +255,7 @@ impl Resource {
             bitmap: Bitmap::new(blocks, layout.max_peers as usize),
             log: ActivityLog::new(slots as u16, 0),
             writer: MetadataWriter::default(),
-            crashed_primary: crashed && !mutant(10),
+            crashed_primary: crashed && !Mutant::IgnoreCrashedPrimary.active(),
             closing: None,
             incarnation: state.incarnations,
             before_invalidation: None,
@@ -304,7 +304,7 @@ impl Resource {
         let was_primary = disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND);
         let mut sentence = None;
         match &replay {
-            Replay::Hot { extents, .. } if was_primary && !mutant(11) => {
+            Replay::Hot { extents, .. } if was_primary && !Mutant::SkipActivityLogReplay.active() => {
                 disk.mark_extents(extents.iter().copied());
                 let megabytes = extents.len() * 4;
                 sentence = Some(format!("marked {megabytes} MB as out of sync from the activity log"));

@@ -11,9 +11,9 @@
 use super::Resource;
 use super::handler::Handler;
 use super::metadata_writer::Then;
-use super::mutant;
 use super::state::View;
 use crate::bitmap::Bitmap;
+use crate::model::mutants::Mutant;
 use crate::model::state::ConnectionState;
 use crate::model::units::{BlockIndex, SectorRange};
 use crate::wire::bitmap_rle::BitSource;
@@ -68,13 +68,13 @@ struct Merge<'a> {
 
 impl BitSink for Merge<'_> {
     fn set(&mut self, first: u64, end: u64) {
-        if !mutant(9) {
+        if !Mutant::BitmapsNotMerged.active() {
             self.bitmap.set_range(self.slot, BlockIndex(first), BlockIndex(end));
         }
     }
 
     fn merge_words(&mut self, first_word: u64, words: &[u8]) {
-        if !mutant(9) {
+        if !Mutant::BitmapsNotMerged.active() {
             self.bitmap.merge_bytes(self.slot, first_word as usize, words);
         }
     }
@@ -102,7 +102,7 @@ impl Resource {
         self.peers[peer].volumes[volume].exchange = Some(Exchange { sender: None, receiver, may_answer: false });
         if conn == ConnectionState::WfBitMapS {
             self.send_bitmap(volume, peer);
-        } else if !mutant(12) {
+        } else if !Mutant::TargetNotInconsistentFirst.active() {
             // The source may send writes before Inconsistent is durable here.
             self.hold_peer_writes(volume, peer);
         }

@@ -32,7 +32,7 @@ use super::wishes::SERVING_BYTES_MAX;
 pub use crate::bitmap::changes::{Changes, GRANULE_BYTES};
 use crate::control::refusal::StateRefusal;
 use crate::model::ids::{CheckpointId, Ticket};
-use crate::model::mutants::mutant;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::wire::framing::{Features, Stream};
@@ -345,7 +345,7 @@ impl Resource {
 
     /// Marks, in all checkpoints, the ranges where this disk may differ from the peer's.
     fn mark_differences(&mut self, volume: usize) {
-        if mutant(36) || self.peer_in_step(volume).is_none() {
+        if Mutant::CheckpointOmitsWritesInFlight.active() || self.peer_in_step(volume).is_none() {
             return;
         }
         // A write that is already on this disk may be refused by another Primary and resent later.

@@ -10,9 +10,9 @@
 use super::Resource;
 use super::action::{LogLevel, RequestError};
 use super::disk_error::Attempt;
-use super::mutant;
 use super::request::{Local, Net};
 use crate::model::member::Incarnation;
+use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
 use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
@@ -105,7 +105,7 @@ impl Resource {
         if self.is_in_the_way(write) {
             return self.restart_behind(write);
         }
-        if self.door.is_managed() && self.is_saved(write) && !mutant(128) {
+        if self.door.is_managed() && self.is_saved(write) && !Mutant::ReplyAfterInSyncCopyRefused.active() {
             self.notice_lack(write);
         }
         let starves = self.suspended_no_data && !self.is_saved(write);
@@ -140,7 +140,8 @@ impl Resource {
     /// open.
     pub(super) fn gate_is_open(&self, volume: usize) -> bool {
         let is_named = self.volumes[volume].unnamed_until.is_none() && !self.is_yet_to_part(volume);
-        (!self.is_gated(volume) && is_named || mutant(7)) && self.door.is_open(self.now)
+        (!self.is_gated(volume) && is_named || Mutant::ReplyBeforeGenerationDurable.active())
+            && self.door.is_open(self.now)
     }
 
     /// True if replies wait for a superblock write that is not durable yet.
@@ -189,7 +190,9 @@ impl Resource {
         self.release_interval(volume, held);
         self.dismiss_contenders(write);
         for (peer, epoch) in epochs.into_iter().enumerate().take(self.peers.len()) {
-            if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open()) && !mutant(15) {
+            if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open())
+                && !Mutant::ConcurrentPeerWritesToOneBlock.active()
+            {
                 self.order_behind(write, peer);
             }
         }
@@ -255,7 +258,7 @@ impl Resource {
         for write in writes {
             self.leave_epoch(write, peer);
             let state = &mut self.writes[write];
-            if mutant(25) && state.local == Local::Running {
+            if Mutant::LeakExtentOnEarlyBarrierAck.active() && state.local == Local::Running {
                 state.pin = None;
             }
             if matches!(state.net[peer], Net::Sent | Net::Accepted) {
@@ -326,7 +329,7 @@ impl Resource {
             let range = state.range;
             let volume = state.volume;
             if acked {
-                if !mutant(8) {
+                if !Mutant::MarkOnlyUnackedWrites.active() {
                     self.mark_out_of_sync(volume, range);
                 }
             } else {

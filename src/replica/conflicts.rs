@@ -32,7 +32,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::mutants::mutant;
+use crate::model::mutants::Mutant;
 use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 
@@ -51,9 +51,9 @@ impl Kind {
     fn waits_for(self, other: Self) -> bool {
         use Kind::{LocalWrite, PeerRead, PeerWrite, ResyncPending, ResyncRead, ResyncWrite};
         match self {
-            LocalWrite if mutant(26) && other == PeerWrite => false,
+            LocalWrite if Mutant::PromoteWithQueuedPeerWrites.active() && other == PeerWrite => false,
             LocalWrite => !matches!(other, PeerRead),
-            PeerWrite if mutant(15) && other == PeerWrite => false,
+            PeerWrite if Mutant::ConcurrentPeerWritesToOneBlock.active() && other == PeerWrite => false,
             PeerWrite => !matches!(other, ResyncPending | PeerRead),
             PeerRead => matches!(other, PeerWrite | ResyncWrite),
             ResyncWrite | ResyncRead => matches!(other, LocalWrite | PeerWrite | ResyncWrite),

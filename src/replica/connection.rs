@@ -14,7 +14,7 @@ use super::receive_epochs::ReceiveEpochs;
 use super::volume::Pending;
 use crate::model::ids::{SocketId, VolumeNumber};
 use crate::model::member::Incarnation;
-use crate::model::mutants::mutant;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::BLOCK_BYTES;
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, Stream};
@@ -178,7 +178,9 @@ impl Resource {
     pub(super) fn on_received(&mut self, socket: SocketId, bytes: Bytes) {
         for peer in 0..self.peers.len() {
             match &mut self.peers[peer].connection {
-                Connection::Linked(link) if link.data == socket || mutant(19) && link.meta != socket => {
+                Connection::Linked(link)
+                    if link.data == socket || Mutant::AcceptOldConnectionBytes.active() && link.meta != socket =>
+                {
                     link.last_received = self.now;
                     link.data_reader.push(bytes);
                     return self.read_packets(peer, Stream::Data);

@@ -6,12 +6,12 @@ use super::Resource;
 use super::action::LogLevel;
 use super::event::DiskError;
 use super::handler::Handler;
-use super::mutant;
 use super::request::Local;
 use super::resync::Side;
 use super::settings::OnIoError;
 use super::volume::Pending;
 use crate::model::ids::Ticket;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The kind of local disk operation that failed.
@@ -36,7 +36,7 @@ impl Resource {
         let volume = self.volume_of_pending(&pending);
         let state = &mut self.volumes[volume];
         state.in_flight -= 1;
-        if result.is_err() && !mutant(37) {
+        if result.is_err() && !Mutant::CheckpointsSurviveFailedFlush.active() {
             state.checkpoints.lose();
         }
         if let Some(disk) = state.disk.as_mut().filter(|_| result.is_err() && state.disk_state == DiskState::Failed) {

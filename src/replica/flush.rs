@@ -9,11 +9,11 @@ use super::action::{Area, DiskOperation, RequestError};
 use super::completion::Frozen;
 use super::disk_error::Attempt;
 use super::event::{Request, RequestKind};
-use super::mutant;
 use super::request::Local;
 use super::settings::PEERS_MAX;
 use super::volume::Pending;
 use crate::model::ids::RequestId;
+use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
 use crate::wire::packet::ReplicationProtocol;
 
@@ -52,7 +52,7 @@ impl Resource {
         let mut epochs = [0; PEERS_MAX];
         for (peer, epoch) in epochs.iter_mut().enumerate().take(self.peers.len()) {
             self.close_epoch(peer);
-            if !mutant(28) {
+            if !Mutant::FlushSkipsPeer.active() {
                 *epoch = self.peers[peer].log.open();
             }
         }

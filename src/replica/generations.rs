@@ -9,13 +9,13 @@ use std::time::Duration;
 use super::Resource;
 use super::action::LogLevel;
 use super::metadata_writer::Then;
-use super::mutant;
 use super::state::View;
 use super::tenure::OnLoss;
 use super::verify::is_verify;
 use crate::control::status::Parting;
 use crate::generation::{self, HistoryRules, Tuple};
 use crate::metadata::layout::Format;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
@@ -105,7 +105,7 @@ impl Resource {
             self.peers[peer].volumes[volume].parting = Parting::Ordinary;
         }
         // A second generation right away would only push the target's out of the history.
-        if lost_a_target(old, new) && current(self) == before && !mutant(27) {
+        if lost_a_target(old, new) && current(self) == before && !Mutant::KeepGenerationAfterTargetLoss.active() {
             // The target may have finished unnoticed, regardless of the local bits, which may have been set since. It
             // may then share the current generation, so this node must not write alone under it.
             self.peers[peer].volumes[volume].target_may_be_done = true;
@@ -123,7 +123,7 @@ impl Resource {
         // A resync target adopts the generation sent in the handshake, so start none before the resync ends.
         let followed = new.conn > ConnectionState::Connected && new.conn < ConnectionState::Ahead;
         let alone = (alone_with_data || came_alone || took_over || only_disk) && !followed;
-        if alone && new.disk == DiskState::UpToDate && !mutant(6) {
+        if alone && new.disk == DiskState::UpToDate && !Mutant::NoGenerationAfterPeerLoss.active() {
             self.go_on_alone(volume, peer);
         }
     }

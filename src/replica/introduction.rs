@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use super::Resource;
 use super::action::Action;
-use super::mutant;
 use crate::generation::Tuple;
 use crate::model::member::{Charter, Incarnation, Introduction};
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, Role};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::Packet;
@@ -149,7 +149,7 @@ fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
             return Verdict::Refuse(Objection::Stranger { expected: expected.clone(), found: found.clone() });
         }
     }
-    if own.charter != found.charter && !mutant(122) {
+    if own.charter != found.charter && !Mutant::IgnoreMembershipEpoch.active() {
         return Verdict::Refuse(Objection::Charter { own: own.charter, found: found.charter });
     }
     if let Some(latest) = expected.latest.filter(|latest| latest.counter > found.incarnation.counter) {
@@ -158,7 +158,7 @@ fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
     // Either side may have raised its lowest accepted epoch above the other's grant.
     for (epoch, floor) in [(found.epoch, own.floor), (own.epoch, found.floor)] {
         if let Some(epoch) = epoch.filter(|epoch| *epoch < floor) {
-            if mutant(109) {
+            if Mutant::AcceptOldHolderData.active() {
                 return Verdict::Accept;
             }
             return Verdict::Refuse(Objection::Epoch { epoch, floor });

@@ -6,11 +6,12 @@
 //!
 //! Not here: invalidation without a manager, or of a copy that is not in the set (`state_request`).
 
+use super::Resource;
 use super::metadata_writer::Then;
 use super::refusal::Refusal;
-use super::{Resource, mutant};
 use crate::control::refusal::StateRefusal;
 use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The reply to a request for a full resync that the next connection will begin. Only with `Features::LAST_DISK`.
@@ -21,7 +22,7 @@ const RECONNECT_REASON: &str = "the invalidated copy leaves the cluster's in-syn
 impl Resource {
     /// Whether a full resync to the peer must wait until the record has dropped the peer's copy.
     pub(super) fn must_drop_peer_first(&self, peer: usize) -> bool {
-        self.role == Role::Primary && self.door.counts(peer) && !mutant(40)
+        self.role == Role::Primary && self.door.counts(peer) && !Mutant::InvalidateInSyncCopy.active()
     }
 
     /// Marks every block for the peer, unless the peer's copy is the only one in the set.

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::Resource;
 use super::action::{Action, Area, DiskOperation};
 use super::attach::Closing;
 use super::metadata_move::Move;
 use super::volume::{Disk, Pending, WRITE_BACK_INTERVAL};
-use super::{Resource, mutant};
 use crate::activity_log::Plan;
 use crate::control::refusal::StateRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
@@ -27,6 +27,7 @@ use crate::metadata::activity_record::{ActivityRecord, RecordKind};
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::metadata::layout::Format;
 use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS};
 
@@ -343,7 +344,7 @@ impl Resource {
     ) {
         let ticket = self.ticket(pending);
         self.volumes[volume].in_flight += 1;
-        let preflush = stable && !mutant(24);
+        let preflush = stable && !Mutant::MetadataWithoutPreflush.active();
         let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush, fua: stable };
         self.actions.push(Action::Disk { volume, ticket, operation });
     }
@@ -389,11 +390,12 @@ impl Resource {
     }
 
     fn begin_record(&mut self, volume: usize) {
-        let flushes = self.volumes[volume].flushes_metadata() && !mutant(2);
+        let flushes = self.volumes[volume].flushes_metadata() && !Mutant::ActivityRecordNotFlushed.active();
         let Some(disk) = self.volumes[volume].usable_disk() else { return };
         if disk.writer.record.is_none() {
             let Some(plan) = disk.log.next_record() else { return };
-            let needed = if mutant(3) { PagesNeeded::new() } else { disk.need_evicted(&plan) };
+            let needed =
+                if Mutant::EvictBeforeBitmapDurable.active() { PagesNeeded::new() } else { disk.need_evicted(&plan) };
             let (record, number) = (encode_record(&plan), plan.number);
             disk.writer.record = Some(RecordInFlight { record, number, needed, writing: false });
         }

@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 
+use super::Resource;
 use super::action::{Area, DiskOperation};
 use super::concurrent_writes::Contest;
 use super::conflicts::{Held, Kind};
@@ -20,7 +21,7 @@ use super::receive_epochs::Step;
 use super::request::Content;
 use super::state::View;
 use super::volume::{Owner, Pending};
-use super::{Resource, mutant};
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{Sector, SectorRange};
 use crate::wire::framing::Stream;
@@ -175,7 +176,7 @@ impl Resource {
             let ack = self.block_ack(volume, peer, range, block_id);
             self.send(peer, Stream::Meta, volume, &Packet::RecvAck(ack));
         }
-        if mutant(5) && wants_write_ack {
+        if Mutant::AckProtocolCOnReceipt.active() && wants_write_ack {
             let ack = self.block_ack(volume, peer, range, block_id);
             self.send(peer, Stream::Meta, volume, &Packet::WriteAck(ack));
         }
@@ -357,7 +358,7 @@ impl Resource {
             if result.is_err() {
                 let ack = self.block_ack(volume, peer, range, block_id);
                 self.send(peer, Stream::Meta, volume, &Packet::NegAck(ack));
-            } else if flags.contains(DataFlags::SEND_WRITE_ACK) && !mutant(5) {
+            } else if flags.contains(DataFlags::SEND_WRITE_ACK) && !Mutant::AckProtocolCOnReceipt.active() {
                 let ack = self.block_ack(volume, peer, range, block_id);
                 self.send(peer, Stream::Meta, volume, &Packet::WriteAck(ack));
             }
@@ -396,7 +397,7 @@ impl Resource {
     fn flush_epoch(&mut self, peer: usize) {
         let disks: Vec<usize> = (0..self.volumes.len())
             .filter(|volume| self.volumes[*volume].holds_writes() && self.volumes[*volume].flushes_data())
-            .filter(|_| !mutant(17))
+            .filter(|_| !Mutant::BarrierAckWithoutFlush.active())
             .collect();
         self.peers[peer].flushes_pending = disks.len();
         for volume in &disks {

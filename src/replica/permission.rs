@@ -5,7 +5,7 @@
 //! and a lease that is unexpired on this node's clock. In both cases, losing a replica takes the same steps: freeze
 //! replies, ask for permission, make the new generation durable, reply.
 
-use super::mutant;
+use crate::model::mutants::Mutant;
 use crate::model::time::Instant;
 
 /// The cluster manager's permission for this node to serve the resource.
@@ -51,7 +51,9 @@ impl Door {
 
     /// True if the lease has expired or not begun. A renewal resumes everything that waits.
     pub(super) fn is_lapsed(self, now: Instant) -> bool {
-        let has_ended = |grant: Grant| grant.lease_end <= now && !(mutant(116) && grant.counted_peers == 0);
+        let has_ended = |grant: Grant| {
+            grant.lease_end <= now && !(Mutant::LoneReplicaIgnoresLease.active() && grant.counted_peers == 0)
+        };
         self.is_managed && !self.is_over && self.grant.is_none_or(has_ended)
     }
 

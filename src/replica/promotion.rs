@@ -14,7 +14,7 @@ use super::state::{Origin, View, transition};
 use crate::control::refusal::StateRefusal;
 use crate::generation;
 use crate::model::ids::CommandId;
-use crate::model::mutants::mutant;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The progress of the `fence-peer` run for an absent peer during a promotion.
@@ -125,7 +125,9 @@ impl Resource {
     fn judge_promotion(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
         let handshakes = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer));
-        let ends = |peer: usize| self.is_drained(peer) || self.may_write_beside(peer) || mutant(26);
+        let ends = |peer: usize| {
+            self.is_drained(peer) || self.may_write_beside(peer) || Mutant::PromoteWithQueuedPeerWrites.active()
+        };
         if handshakes || !(0..self.peers.len()).all(ends) {
             // The lost Primary's last writes must be on disk before any new ones, and the role must not change during a
             // handshake.

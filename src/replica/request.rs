@@ -17,10 +17,10 @@ use super::Resource;
 use super::action::{Action, Area, DiskOperation, RequestError};
 use super::conflicts::{Held, Kind};
 use super::event::{Request, RequestKind};
-use super::mutant;
 use super::settings::PEERS_MAX;
 use super::volume::{Owner, Pending};
 use crate::model::ids::RequestId;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 
@@ -453,7 +453,7 @@ impl Resource {
 
     /// True only under the mutant that skips the local disk's part of a client flush.
     pub(super) fn skips_local_flush() -> bool {
-        mutant(18)
+        Mutant::FlushSkipsLocalDisk.active()
     }
 }
 

@@ -19,9 +19,9 @@
 use super::Resource;
 use super::action::{Action, LogLevel};
 use super::link::Link;
-use super::mutant;
 use crate::generation::{Outcome, Tuple, Verdict};
 use crate::model::member::Incarnation;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The unconfirmed writes to resend if the peer reconnects in time.
@@ -115,7 +115,7 @@ impl Resource {
             LogLevel::Info,
             format!("{name} reconnected in time: retransmitting {} unconfirmed writes", writes.len()),
         );
-        if mutant(129) {
+        if Mutant::NoRetransmitAfterReconnect.active() {
             self.on_epoch_confirmed(peer, std::mem::take(&mut writes));
         }
         self.send_in_order(peer, writes);

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::Resource;
 use super::action::{Area, DiskOperation};
 use super::conflicts::{Held, Kind};
 use super::disk_error::Attempt;
@@ -14,8 +15,8 @@ use super::metadata_writer::Then;
 use super::resync::{Resync, Side};
 use super::state::View;
 use super::volume::{Owner, Pending};
-use super::{Resource, mutant};
 use crate::generation;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SectorRange};
@@ -187,7 +188,7 @@ impl Resource {
         };
         let read = self.resync_reads.insert(read);
         self.peers[peer].serving_bytes += range.bytes();
-        if mutant(14) {
+        if Mutant::ResyncWithoutRangeLock.active() {
             return self.start_source_read(read);
         }
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::ResyncRead, Owner::ResyncRead(read));
@@ -281,7 +282,7 @@ impl Resource {
             self.send(peer, Stream::Data, volume, &packet);
         }
         self.resync_reads[read].answered = Some(self.now);
-        if mutant(4) {
+        if Mutant::ClearBitBeforeAck.active() {
             self.clear_bits(volume, peer, range);
         }
         if let Some(old) = self.peers[peer].volumes[volume].serving.insert(range.start.0, read) {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::Resource;
 use super::action::{Area, DiskOperation, LogLevel};
 use super::conflicts::{Held, Kind};
 use super::disk_error::Attempt;
@@ -19,10 +20,10 @@ use super::resync::{Asked, Resync, Side, Target, Written};
 use super::settings::VolumeSettings;
 use super::state::View;
 use super::volume::{Owner, Pending};
-use super::{Resource, mutant};
 use crate::generation;
 use crate::metadata::flags::PeerFlags;
 use crate::model::generation_id::GenerationId;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, SectorRange};
@@ -63,7 +64,7 @@ impl Resource {
         }
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.after_pages(Then::TargetPages(peer));
-        if !mutant(12) {
+        if !Mutant::TargetNotInconsistentFirst.active() {
             self.hold_peer_writes(volume, peer);
         }
         let at = &mut self.peers[peer].volumes[volume];
@@ -96,7 +97,7 @@ impl Resource {
             generation::follow_source_start(&mut source, generations.current, id);
             (uuids.bitmap, uuids.history) = (source.bitmap, source.history);
         }
-        if !mutant(29) {
+        if !Mutant::TargetOmitsResyncUuid.active() {
             generation::resync_started_target(generations, index, id, rules);
         }
         // The bitmap is on disk, so the full-sync flag is no longer needed.
@@ -110,7 +111,7 @@ impl Resource {
         let conn = if overtaken { ConnectionState::Behind } else { ConnectionState::SyncTarget };
         self.change_fact(volume, peer, View { conn, disk: DiskState::Inconsistent, ..view });
         let version = self.superblock_changed(volume);
-        self.volumes[volume].peer_write_gate = version.filter(|_| !mutant(12));
+        self.volumes[volume].peer_write_gate = version.filter(|_| !Mutant::TargetNotInconsistentFirst.active());
         self.volumes[volume].after_superblock(Then::TargetReady(peer));
         self.log(LogLevel::Info, format!("began resync as target (will sync {} KiB [{total} bits set])", total * 4));
     }
@@ -284,8 +285,11 @@ impl Resource {
         let most = u64::from(self.peers[peer].volumes[volume].max_request_bytes);
         let configured = self.volumes[volume].settings.discard_granularity;
         let bytes = if configured == VolumeSettings::AUTOMATIC_DISCARD { 0 } else { configured.min(most) };
-        let granule =
-            if mutant(31) { bytes / SECTOR_BYTES } else { bytes / SECTOR_BYTES / BLOCK_SECTORS * BLOCK_SECTORS };
+        let granule = if Mutant::DiscardGranularityNotRounded.active() {
+            bytes / SECTOR_BYTES
+        } else {
+            bytes / SECTOR_BYTES / BLOCK_SECTORS * BLOCK_SECTORS
+        };
         let is_thin = self.has_feature(peer, Features::THIN_RESYNC) && !self.compares_checksums(volume, peer);
         (is_thin && granule > 0).then_some(granule)
     }
@@ -607,7 +611,7 @@ impl Resource {
             return;
         }
         target.flushing = std::mem::take(&mut target.written);
-        let operation = match mutant(16) {
+        let operation = match Mutant::ClearBitsBeforeResyncFlush.active() {
             true => DiskOperation::Read { area: Area::Data, offset: 0, bytes: 4096 },
             false => DiskOperation::Flush { area: Area::Data },
         };
@@ -711,7 +715,9 @@ impl Resource {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let source = self.peer_tuple(volume, peer);
         let primary = self.role == crate::model::state::Role::Primary;
-        if let (Some(disk), Some(source), 0, false) = (self.volumes[volume].disk.as_mut(), source, failed, mutant(13)) {
+        if let (Some(disk), Some(source), 0, false) =
+            (self.volumes[volume].disk.as_mut(), source, failed, Mutant::TargetKeepsGeneration.active())
+        {
             generation::resync_finished_target(&mut disk.superblock.generations, index, &source, primary, rules);
             self.equate_generations(volume, peer);
         }
@@ -738,7 +744,7 @@ impl Resource {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.before_invalidation = None;
         }
-        if self.view(volume, peer).conn == ConnectionState::Connected && !mutant(33) {
+        if self.view(volume, peer).conn == ConnectionState::Connected && !Mutant::SourceMissesResyncEnd.active() {
             self.send_state(volume, peer);
         }
     }

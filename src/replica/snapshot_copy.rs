@@ -20,12 +20,12 @@ use bytes::Bytes;
 
 use super::action::{Area, DiskOperation, LogLevel};
 use super::event::DiskError;
-use super::mutant;
 use super::snapshot::{StoreOperation, StorePending};
 use super::volume::Pending;
 use super::{Resource, volume};
 use crate::bitmap::Bitmap;
 use crate::model::ids::Ticket;
+use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
 use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, Sector, SectorRange};
 use crate::model::zeroes::is_zero;
@@ -193,7 +193,9 @@ impl volume::Volume {
             held.push((ticket, operation));
             return None;
         }
-        let Some(live) = self.snapshots.live.as_mut().filter(|_| !mutant(34)) else { return Some(operation) };
+        let Some(live) = self.snapshots.live.as_mut().filter(|_| !Mutant::OverwriteWithoutSnapshot.active()) else {
+            return Some(operation);
+        };
         if live.copies.has_all(first, end) {
             return Some(operation);
         }
@@ -235,7 +237,7 @@ impl Resource {
                     let payload = payload.slice(bytes(from)..bytes(to));
                     let pending = StorePending::Save { volume, number, first: from, end: to };
                     self.store(volume, number, pending, StoreOperation::Save { first: BlockIndex(from), payload });
-                    if mutant(35) {
+                    if Mutant::OverwriteBeforeSnapshotDurable.active() {
                         // The mutant treats the blocks as saved before they are durable.
                         self.on_saved(volume, number, from, to);
                     }

@@ -19,14 +19,15 @@
 //!
 //! Not here: the comparison (`generation::freshness`), the record on storage (`known_generations`).
 
+use super::Resource;
 use super::action::LogLevel;
 use super::refusal::Refusal;
 use super::state::View;
-use super::{Resource, mutant};
 use crate::control::refusal::StateRefusal;
 use crate::generation::{self, Freshness, LastDisk, RefuseReason, Tuple};
 use crate::metadata::flags::DeviceFlags;
 use crate::model::generation_id::GenerationId;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
@@ -90,7 +91,7 @@ impl Resource {
     }
 
     pub(super) fn tracks_last_disks(&self) -> bool {
-        !self.door.is_managed() && !self.peers.is_empty() && !mutant(38)
+        !self.door.is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
     }
 
     fn own_identifiers(&self, volume: usize) -> Option<Tuple> {
@@ -326,7 +327,9 @@ impl Resource {
     /// a disk makes it a continuation, so that the Primary recognises it even if the connection ends before it is sent.
     pub(super) fn name_generation(&mut self, volume: usize, peer: usize, random: u64) -> u64 {
         let Some(own) = self.own_identifiers(volume) else { return random };
-        let is_ordinary = !self.is_being_forced(volume) && !own.current.is_just_created() && !mutant(39);
+        let is_ordinary = !self.is_being_forced(volume)
+            && !own.current.is_just_created()
+            && !Mutant::DisklessPrimaryRefusesGeneration.active();
         let records = &mut self.volumes[volume].records;
         if !is_ordinary || !records.peer_sends_records {
             return random;

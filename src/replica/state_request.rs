@@ -4,6 +4,7 @@
 //! peer disk), checks its rules, applies them and replies. If both request at once, the node with the conflict flag
 //! refuses.
 
+use super::Resource;
 use super::action::LogLevel;
 use super::managed_invalidate::AFTER_RECONNECT;
 use super::metadata_writer::Then;
@@ -11,9 +12,9 @@ use super::refusal::Refusal;
 use super::settings::Fencing;
 use super::state::{Origin, View, transition};
 use super::verify::Part;
-use super::{Resource, mutant};
 use crate::control::refusal::StateRefusal;
 use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, StateChange};
@@ -362,7 +363,7 @@ impl Resource {
         self.set_all_bits(volume, peer);
         let view = self.view(volume, peer);
         if view.conn == ConnectionState::StartingSyncT {
-            if !mutant(12) {
+            if !Mutant::TargetNotInconsistentFirst.active() {
                 self.hold_peer_writes(volume, peer);
             }
             self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });

@@ -18,7 +18,6 @@
 use super::Resource;
 use super::action::{Action, LogLevel, RequestError};
 use super::introduction::Precedence;
-use super::mutant;
 use super::permission::Grant;
 use super::refusal::Refusal;
 use super::request::{Local, Net, Write};
@@ -27,6 +26,7 @@ use crate::control::refusal::StateRefusal;
 use crate::generation::{self, Tuple};
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// Identifies the replica that has fallen behind.
@@ -181,7 +181,7 @@ impl Resource {
             // The tenure has ended: a local generation beside the successor's would be a split brain.
             return OnLoss::Wait;
         }
-        if self.role == Role::Primary && self.door.counts(peer) && !mutant(21) {
+        if self.role == Role::Primary && self.door.counts(peer) && !Mutant::ContinueAloneWithoutGrant.active() {
             self.freeze_for_fencing(peer);
             self.begin_fence(peer);
         }

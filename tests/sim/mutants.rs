@@ -7,91 +7,90 @@
 
 use std::process::Command;
 
+use shimai::model::mutants::Mutant;
 use shimai::replica::settings::OnIoError;
 
 use crate::cluster::{self, faults::Profile as Cluster};
 use crate::profile::{DiskManner, FIRST_AMONG_OURS, Fault, MILLISECOND, Profile, SECOND};
 use crate::runner::{Outcome, run, run_each, setting};
 
-/// A mutant: its number, its description, its seed budget and the profile generator that finds it.
-type Planted<World> = (u32, &'static str, u64, fn(u64) -> World);
+/// A mutant, its seed budget and the profile generator that finds it.
+type Planted<World> = (Mutant, u64, fn(u64) -> World);
 
 const PLANTED: &[Planted<Profile>] = &[
-    (1, "write without activity record", 20, Profile::draw),
-    (2, "activity record not flushed", 51, Profile::draw),
-    (3, "extent evicted before its bitmap page is durable", 20, sweeping),
-    (4, "dirty bit cleared before the peer's acknowledgement", 20, Profile::draw),
-    (5, "protocol C acknowledged on receipt", 20, Profile::draw),
-    (6, "no new generation when going on alone", 20, Profile::draw),
-    (7, "writes acknowledged before the new generation is durable", 5000, crash_after_loss),
-    (8, "on disconnect only unacknowledged writes are marked", 230, Profile::draw),
-    (9, "bitmaps not merged at the handshake", 65, Profile::draw),
-    (10, "crashed-primary flag ignored", 46, Profile::draw),
-    (11, "no replay of the activity log at attach", 20, Profile::draw),
-    (12, "target not marked Inconsistent first", 353, Profile::draw),
-    (13, "target keeps its generation after the resync", 24, Profile::draw),
-    (14, "resync not locked against writes", 500, Profile::draw),
-    (15, "two writes of the peer to one block at a time", 500, queued_at_peer),
-    (16, "bits cleared before the resync's data is flushed", 500, Profile::draw),
-    (17, "barrier acknowledged without flush", 20, Profile::draw),
-    (18, "flush without flushing the local disk", 418, Profile::draw),
-    (19, "bytes of an old connection accepted", 500, hanging_up),
-    (20, "unknown generation synced, not called a split brain", 500, crash_after_loss),
-    (23, "torn activity record accepted", 1000, torn_logs),
-    (24, "metadata overtakes what was written before it", 500, Profile::draw),
-    (25, "barrier confirmed before the local write leaks an extent", 500, Profile::draw),
-    (26, "promotion with the peer's writes still queued", 500, queued_at_peer),
-    (27, "source writes on under the generation that its lost target may have", 500, short_resyncs),
-    (28, "flush does not wait for the peer", 500, Profile::draw),
-    (29, "interrupted resync leaves no id on the target", 20, Profile::draw),
-    (30, "history too short", 500, crash_after_loss),
-    (31, "discard granularity not rounded to blocks", 500, Profile::draw),
-    (32, "no new generation on a fresh disk", 500, Profile::draw),
-    (33, "the source misses the end of a resync", 500, Profile::draw),
-    (34, "loser of a split brain overwritten without a snapshot", 500, split_brains),
-    (35, "overwritten before the snapshot is durable", 500, split_brains),
-    (36, "a checkpoint is fetched without the writes that are under way", 5000, with_checkpoints),
-    (37, "checkpoints outlive a failed flush", 5000, checkpoints_on_bad_disks),
-    (38, "a disk is trusted without asking about the detached one", 100, both_disks_full),
-    (39, "a Primary without a disk refuses the generation that was begun for it", 2000, disk_and_link_lost),
+    (Mutant::WriteWithoutActivityRecord, 20, Profile::draw),
+    (Mutant::ActivityRecordNotFlushed, 51, Profile::draw),
+    (Mutant::EvictBeforeBitmapDurable, 20, sweeping),
+    (Mutant::ClearBitBeforeAck, 20, Profile::draw),
+    (Mutant::AckProtocolCOnReceipt, 20, Profile::draw),
+    (Mutant::NoGenerationAfterPeerLoss, 20, Profile::draw),
+    (Mutant::ReplyBeforeGenerationDurable, 5000, crash_after_loss),
+    (Mutant::MarkOnlyUnackedWrites, 230, Profile::draw),
+    (Mutant::BitmapsNotMerged, 65, Profile::draw),
+    (Mutant::IgnoreCrashedPrimary, 46, Profile::draw),
+    (Mutant::SkipActivityLogReplay, 20, Profile::draw),
+    (Mutant::TargetNotInconsistentFirst, 353, Profile::draw),
+    (Mutant::TargetKeepsGeneration, 24, Profile::draw),
+    (Mutant::ResyncWithoutRangeLock, 500, Profile::draw),
+    (Mutant::ConcurrentPeerWritesToOneBlock, 500, queued_at_peer),
+    (Mutant::ClearBitsBeforeResyncFlush, 500, Profile::draw),
+    (Mutant::BarrierAckWithoutFlush, 20, Profile::draw),
+    (Mutant::FlushSkipsLocalDisk, 418, Profile::draw),
+    (Mutant::AcceptOldConnectionBytes, 500, hanging_up),
+    (Mutant::SyncUnknownGeneration, 500, crash_after_loss),
+    (Mutant::AcceptTornActivityRecord, 1000, torn_logs),
+    (Mutant::MetadataWithoutPreflush, 500, Profile::draw),
+    (Mutant::LeakExtentOnEarlyBarrierAck, 500, Profile::draw),
+    (Mutant::PromoteWithQueuedPeerWrites, 500, queued_at_peer),
+    (Mutant::KeepGenerationAfterTargetLoss, 500, short_resyncs),
+    (Mutant::FlushSkipsPeer, 500, Profile::draw),
+    (Mutant::TargetOmitsResyncUuid, 20, Profile::draw),
+    (Mutant::ShortGenerationHistory, 500, crash_after_loss),
+    (Mutant::DiscardGranularityNotRounded, 500, Profile::draw),
+    (Mutant::NoGenerationOnFreshDisk, 500, Profile::draw),
+    (Mutant::SourceMissesResyncEnd, 500, Profile::draw),
+    (Mutant::OverwriteWithoutSnapshot, 500, split_brains),
+    (Mutant::OverwriteBeforeSnapshotDurable, 500, split_brains),
+    (Mutant::CheckpointOmitsWritesInFlight, 5000, with_checkpoints),
+    (Mutant::CheckpointsSurviveFailedFlush, 5000, checkpoints_on_bad_disks),
+    (Mutant::IgnoreDetachedDisk, 100, both_disks_full),
+    (Mutant::DisklessPrimaryRefusesGeneration, 2000, disk_and_link_lost),
 ];
 
 /// The mutants of the cluster manager, and of the replica under it.
 const MANAGED: &[Planted<Cluster>] = &[
-    (21, "a Primary goes on alone without asking anybody", 200, Cluster::draw),
-    (22, "promotion before the predecessor's lease has ended", 200, takeovers),
-    (40, "an invalidated copy is Inconsistent while it is in the in-sync set", 2000, Cluster::invalidating),
-    (101, "replies without the record going on", 200, Cluster::draw),
-    (102, "replies before the record goes on", 200, Cluster::draw),
-    (103, "new generation before the record goes on", 200, Cluster::draw),
-    (104, "entries of any version", 2000, Cluster::bad_disks),
-    (105, "a replica that may count is not waited for", 500, |seed| with(seed, "Pair(Cut):500,Lag:300")),
-    (106, "any replica is granted", 2000, Cluster::draw),
-    (107, "a successor does not seal itself", 200, |seed| with(seed, "CutData:500,Isolate:800,Pause:800")),
-    (108, "the seal is forgotten", 200, takeovers),
-    (109, "an old holder's data is taken", 200, takeovers),
-    (110, "a restarted daemon goes on with its grant", 200, Cluster::draw),
-    (111, "the clock is read before the completions", 200, |seed| with(seed, "Pause:800,Isolate:2000")),
-    (112, "the lease is counted from the answer", 200, |seed| with(seed, "Pause:600")),
-    (113, "renewals answered without a majority", 500, takeovers),
-    (114, "a new leader does not wait", 500, takeovers),
-    (115, "another leader's judgement of a clock", 2000, takeovers),
-    (116, "a lone replica writes without a lease", 200, |seed| with(seed, "CutData:300,Isolate:900")),
-    (117, "the own failed disk still counts", 500, Cluster::draw),
-    (118, "sessions live on in another tenure", 200, |seed| with(seed, "Move:500")),
-    (119, "the voters are rewritten unarmed", 500, duels),
-    (120, "a confirmation outlives its request", 200, duels),
-    (121, "a learner is armed", 200, duels),
-    (122, "the charter is not looked at", 200, duels),
-    (123, "fencing shortens the lease", 200, takeovers),
-    (124, "the address before serving", 200, Cluster::draw),
-    (125, "a lock that does not wait for the kernel", 200, |seed| with(seed, "Pair(DiskStall):500,Kill:500")),
-    (126, "the other one's claim on the disk is overlooked", 200, claims),
-    (127, "a fence device is believed without its status", 200, fenced),
-    (128, "a write is answered that a counted copy has refused", 2000, |seed| {
-        with(seed, "Pair(Detach):400,Pair(DiskDeath):2000")
-    }),
-    (129, "a peer that is back in time is sent nothing again", 500, Cluster::flapping),
+    (Mutant::ContinueAloneWithoutGrant, 200, Cluster::draw),
+    (Mutant::PromoteBeforeLeaseEnds, 200, takeovers),
+    (Mutant::InvalidateInSyncCopy, 2000, Cluster::invalidating),
+    (Mutant::ReplyWithoutRecordUpdate, 200, Cluster::draw),
+    (Mutant::ReplyBeforeRecordUpdate, 200, Cluster::draw),
+    (Mutant::GenerationBeforeRecordUpdate, 200, Cluster::draw),
+    (Mutant::AcceptAnyRecordVersion, 2000, Cluster::bad_disks),
+    (Mutant::IgnoreJoiningReplica, 500, |seed| with(seed, "Pair(Cut):500,Lag:300")),
+    (Mutant::GrantToAnyReplica, 2000, Cluster::draw),
+    (Mutant::SuccessorSkipsSeal, 200, |seed| with(seed, "CutData:500,Isolate:800,Pause:800")),
+    (Mutant::ForgetSeal, 200, takeovers),
+    (Mutant::AcceptOldHolderData, 200, takeovers),
+    (Mutant::RestartKeepsGrant, 200, Cluster::draw),
+    (Mutant::ReadClockBeforeCompletions, 200, |seed| with(seed, "Pause:800,Isolate:2000")),
+    (Mutant::LeaseStartsAtReply, 200, |seed| with(seed, "Pause:600")),
+    (Mutant::RenewWithoutMajority, 500, takeovers),
+    (Mutant::NewLeaderSkipsLeaseWait, 500, takeovers),
+    (Mutant::TrustOtherLeadersClock, 2000, takeovers),
+    (Mutant::LoneReplicaIgnoresLease, 200, |seed| with(seed, "CutData:300,Isolate:900")),
+    (Mutant::FailedLocalDiskStaysInSync, 500, Cluster::draw),
+    (Mutant::SessionsSurviveTenure, 200, |seed| with(seed, "Move:500")),
+    (Mutant::RewriteVotersUnarmed, 500, duels),
+    (Mutant::ConfirmationOutlivesRequest, 200, duels),
+    (Mutant::ArmLearner, 200, duels),
+    (Mutant::IgnoreMembershipEpoch, 200, duels),
+    (Mutant::FencingShortensLease, 200, takeovers),
+    (Mutant::AddressBeforeServing, 200, Cluster::draw),
+    (Mutant::DiskLockIgnoresPendingIo, 200, |seed| with(seed, "Pair(DiskStall):500,Kill:500")),
+    (Mutant::IgnorePeerDiskClaim, 200, claims),
+    (Mutant::TrustFenceWithoutStatus, 200, fenced),
+    (Mutant::ReplyAfterInSyncCopyRefused, 2000, |seed| with(seed, "Pair(Detach):400,Pair(DiskDeath):2000")),
+    (Mutant::NoRetransmitAfterReconnect, 500, Cluster::flapping),
 ];
 
 fn with(seed: u64, faults: &str) -> Cluster {
@@ -228,16 +227,17 @@ fn search(number: u32) -> Option<(u64, String)> {
 fn missed<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) -> Vec<u32> {
     let only = setting("SHIMAI_SIM_MUTANT");
     let mut missed = Vec::new();
-    for &(number, what, seeds, draw) in planted.iter().filter(|it| only.is_none_or(|only| only == u64::from(it.0))) {
+    for &(mutant, seeds, draw) in planted.iter().filter(|it| only.is_none_or(|only| only == it.0 as u64)) {
+        let number = mutant as u32;
         match search(number).map(|(seed, law)| (seed, law, run(draw(seed), false).failure)) {
             Some((seed, law, None)) => {
-                println!("| {number} | {what} | {law} | {seed} | {seeds} |");
+                println!("| {number} | {mutant:?} | {law} | {seed} | {seeds} |");
                 continue;
             }
             Some((seed, _, Some(failure))) => {
-                println!("{number} {what}: seed {seed} fails without it, too: {failure:?}")
+                println!("{number} {mutant:?}: seed {seed} fails without it, too: {failure:?}")
             }
-            None => println!("{number} {what}: not found in {seeds} seeds"),
+            None => println!("{number} {mutant:?}: not found in {seeds} seeds"),
         }
         missed.push(number);
     }
@@ -251,7 +251,7 @@ fn every_mutant_is_found() {
 }
 
 fn look_for<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) {
-    let Some(&(.., seeds, draw)) = planted.iter().find(|it| setting("MUTANT") == Some(it.0.into())) else { return };
+    let Some(&(.., seeds, draw)) = planted.iter().find(|it| setting("MUTANT") == Some(it.0 as u64)) else { return };
     if let Some((seed, failure)) = run_each(1, seeds, |seed| run(draw(seed), false), 1).failures.first() {
         println!("\nFOUND {seed} {}\n{}", failure.law, failure.what);
     }

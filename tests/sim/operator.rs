@@ -8,9 +8,9 @@ mod advised;
 use std::collections::{BTreeMap, BTreeSet};
 
 use shimai::model::ids::CommandId;
+use shimai::model::mutants::Mutant;
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::{Command, DeviceFacts};
-use shimai::replica::mutant;
 use shimai::replica::settings::Settings;
 
 use self::advised::Steps;
@@ -428,7 +428,8 @@ impl World {
     pub(crate) fn attach(&mut self, node: usize, volume: usize) {
         let host = &self.nodes[node];
         // The dead process's I/O keeps the devices locked until it completes.
-        let free = (host.is_idle(&self.profile, volume) || mutant(125)) && !host.disks.iter().any(|disk| disk.dead);
+        let free = (host.is_idle(&self.profile, volume) || Mutant::DiskLockIgnoresPendingIo.active())
+            && !host.disks.iter().any(|disk| disk.dead);
         let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
         let remembered = host.remembered[volume];
         let Some(process) = self.nodes[node].process.as_mut() else { return };

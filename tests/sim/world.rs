@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use shimai::metadata::layout::Layout;
 use shimai::model::ids::{CommandId, HandlerId, Ticket};
+use shimai::model::mutants::Mutant;
 use shimai::model::time::Instant;
+use shimai::replica::Resource;
 use shimai::replica::action::Action;
 use shimai::replica::event::{Command, Event, RememberedSizes};
 use shimai::replica::handler::Handler;
-use shimai::replica::{Resource, mutant};
 
 use crate::checkpoints::Checkpoints;
 use crate::client::Client;
@@ -473,7 +474,8 @@ impl World {
 
     pub(crate) fn resume(&mut self, node: usize) {
         let Some((since, events)) = self.nodes[node].process.as_mut().and_then(|it| it.paused.take()) else { return };
-        let clock = if mutant(111) { since } else { self.nodes[node].clock.read(self.now) };
+        let clock =
+            if Mutant::ReadClockBeforeCompletions.active() { since } else { self.nodes[node].clock.read(self.now) };
         events.into_iter().for_each(|event| self.deliver_at(node, clock, event));
     }
 

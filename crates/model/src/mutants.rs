@@ -3,6 +3,159 @@
 //!
 //! Numbers up to 100 belong to `replica`, those from 101 on to `cluster::grants`.
 
+/// A deliberate bug. Its number is the value of the environment variable `MUTANT` that enables it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mutant {
+    /// A write has no activity log record.
+    WriteWithoutActivityRecord = 1,
+    /// An activity log record is not flushed.
+    ActivityRecordNotFlushed = 2,
+    /// An extent is evicted before its bitmap page is durable.
+    EvictBeforeBitmapDurable = 3,
+    /// A bit is cleared before the peer's acknowledgement.
+    ClearBitBeforeAck = 4,
+    /// Protocol C acknowledges on receipt.
+    AckProtocolCOnReceipt = 5,
+    /// No new generation when the peer is lost.
+    NoGenerationAfterPeerLoss = 6,
+    /// Writes are acknowledged before the new generation is durable.
+    ReplyBeforeGenerationDurable = 7,
+    /// A disconnect marks only unacknowledged writes.
+    MarkOnlyUnackedWrites = 8,
+    /// Bitmaps are not merged in the handshake.
+    BitmapsNotMerged = 9,
+    /// The crashed-primary flag is ignored.
+    IgnoreCrashedPrimary = 10,
+    /// The activity log is not applied on attach.
+    SkipActivityLogReplay = 11,
+    /// The target is not marked Inconsistent first.
+    TargetNotInconsistentFirst = 12,
+    /// The target keeps its generation after the resync.
+    TargetKeepsGeneration = 13,
+    /// A resync is not locked against writes.
+    ResyncWithoutRangeLock = 14,
+    /// Two peer writes to one block run concurrently.
+    ConcurrentPeerWritesToOneBlock = 15,
+    /// Bits are cleared before resync data is flushed.
+    ClearBitsBeforeResyncFlush = 16,
+    /// A barrier is acknowledged without a flush.
+    BarrierAckWithoutFlush = 17,
+    /// A flush skips the local disk.
+    FlushSkipsLocalDisk = 18,
+    /// Bytes from an old connection are accepted.
+    AcceptOldConnectionBytes = 19,
+    /// An unknown generation is resynced instead of reported as a split brain.
+    SyncUnknownGeneration = 20,
+    /// A Primary continues alone without permission.
+    ContinueAloneWithoutGrant = 21,
+    /// A promotion precedes the end of the old lease.
+    PromoteBeforeLeaseEnds = 22,
+    /// A torn activity log record is accepted.
+    AcceptTornActivityRecord = 23,
+    /// Metadata overtakes earlier writes.
+    MetadataWithoutPreflush = 24,
+    /// A barrier confirmed before the local write leaks an extent.
+    LeakExtentOnEarlyBarrierAck = 25,
+    /// A promotion does not wait for queued peer writes.
+    PromoteWithQueuedPeerWrites = 26,
+    /// The source keeps a generation that its lost target may have.
+    KeepGenerationAfterTargetLoss = 27,
+    /// A flush does not wait for the peer.
+    FlushSkipsPeer = 28,
+    /// An interrupted resync leaves no identifier on the target.
+    TargetOmitsResyncUuid = 29,
+    /// The history is too short.
+    ShortGenerationHistory = 30,
+    /// The discard granularity is not rounded to blocks.
+    DiscardGranularityNotRounded = 31,
+    /// No new generation on a new disk.
+    NoGenerationOnFreshDisk = 32,
+    /// The source misses the end of a resync.
+    SourceMissesResyncEnd = 33,
+    /// The loser of a split brain is overwritten without an undo copy.
+    OverwriteWithoutSnapshot = 34,
+    /// A block is overwritten before its undo copy is durable.
+    OverwriteBeforeSnapshotDurable = 35,
+    /// A checkpoint is fetched without the writes in flight.
+    CheckpointOmitsWritesInFlight = 36,
+    /// Checkpoints survive a failed flush.
+    CheckpointsSurviveFailedFlush = 37,
+    /// A disk is trusted without asking about the detached one.
+    IgnoreDetachedDisk = 38,
+    /// A diskless Primary refuses the generation that its peer started for it.
+    DisklessPrimaryRefusesGeneration = 39,
+    /// An invalidated copy is Inconsistent while it is in the in-sync set.
+    InvalidateInSyncCopy = 40,
+    /// Replies are sent without a change of the record.
+    ReplyWithoutRecordUpdate = 101,
+    /// Replies are sent before the record changes.
+    ReplyBeforeRecordUpdate = 102,
+    /// A new generation starts before the record changes.
+    GenerationBeforeRecordUpdate = 103,
+    /// Entries are applied regardless of version.
+    AcceptAnyRecordVersion = 104,
+    /// A replica that may be in the in-sync set is not waited for.
+    IgnoreJoiningReplica = 105,
+    /// A replica outside the set is granted.
+    GrantToAnyReplica = 106,
+    /// A successor does not shut out older epochs.
+    SuccessorSkipsSeal = 107,
+    /// The lowest accepted epoch is forgotten.
+    ForgetSeal = 108,
+    /// An old holder's data is accepted.
+    AcceptOldHolderData = 109,
+    /// A restarted daemon keeps its grant.
+    RestartKeepsGrant = 110,
+    /// The clock is read before the completions.
+    ReadClockBeforeCompletions = 111,
+    /// The lease is measured from the reply.
+    LeaseStartsAtReply = 112,
+    /// Renewals are answered without a majority.
+    RenewWithoutMajority = 113,
+    /// A new leader does not wait for old leases.
+    NewLeaderSkipsLeaseWait = 114,
+    /// A leader trusts another leader's view of a lease.
+    TrustOtherLeadersClock = 115,
+    /// A single replica writes without a lease.
+    LoneReplicaIgnoresLease = 116,
+    /// The holder's failed disk stays in the set.
+    FailedLocalDiskStaysInSync = 117,
+    /// Sessions continue in another tenure.
+    SessionsSurviveTenure = 118,
+    /// The voter set is rewritten while the pair is not armed.
+    RewriteVotersUnarmed = 119,
+    /// A fencing confirmation outlives its request.
+    ConfirmationOutlivesRequest = 120,
+    /// A Raft learner is armed.
+    ArmLearner = 121,
+    /// The voter-set epoch is not checked.
+    IgnoreMembershipEpoch = 122,
+    /// Fencing shortens the lease.
+    FencingShortensLease = 123,
+    /// The virtual IP starts before the volume serves.
+    AddressBeforeServing = 124,
+    /// The disk lock does not wait for I/O in the kernel.
+    DiskLockIgnoresPendingIo = 125,
+    /// The peer's claim on the quorum disk is ignored.
+    IgnorePeerDiskClaim = 126,
+    /// A fence device is trusted without a status check.
+    TrustFenceWithoutStatus = 127,
+    /// A write that an in-sync replica failed is acknowledged.
+    ReplyAfterInSyncCopyRefused = 128,
+    /// A peer that returns in time gets no retransmission.
+    NoRetransmitAfterReconnect = 129,
+}
+
+impl Mutant {
+    /// True if this bug is enabled. Always false without the feature `mutants`.
+    #[must_use]
+    #[inline(always)]
+    pub fn active(self) -> bool {
+        mutant(self as u32)
+    }
+}
+
 /// Whether mutant `n` is enabled by the environment variable `MUTANT`, which is read once.
 #[cfg(feature = "mutants")]
 #[must_use]

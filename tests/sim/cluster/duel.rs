@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use shimai::cluster::grants::{Means, Pair, PairAction, PairEvent, PairView, Timing, forgotten_start, mutant};
+use shimai::cluster::grants::{Means, Pair, PairAction, PairEvent, PairView, Timing, forgotten_start};
 use shimai::cluster::state::{Charter, Entry, Incarnation};
+use shimai::model::mutants::Mutant;
 use shimai::model::time::Instant;
 
 use super::process::{Letter, Process};
@@ -31,7 +32,7 @@ impl Process {
         let own = self.raft.store.charter;
         // A member with an untrusted store receives nothing either, because its connections are refused.
         self.is_out |= world.doubtful == Some(self.host);
-        if charter == own || mutant(122) {
+        if charter == own || Mutant::IgnoreMembershipEpoch.active() {
             // A store restored from a copy lacks an incarnation that the log has.
             let latest = self.state.members.get(NAMES[from]).and_then(|member| member.incarnation);
             let shown = world.hosts[from].process.as_ref().map(|process| process.raft.store.starts.as_slice());

@@ -13,7 +13,8 @@ use super::volumes::{Acquaintance, Facts, Order, Word};
 use super::{Action, Controller, Force, Level};
 use crate::agent::{Answer, Call};
 use crate::effective::{SERVING, diskless, has_grants, resource_of};
-use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, Step, mutant};
+use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, Step};
+use crate::model::mutants::Mutant;
 use crate::state::Entry;
 use crate::status::code;
 use shimai_model::ids::Ticket;
@@ -447,7 +448,7 @@ impl Controller {
             incarnation: self.incarnation,
             epoch: self.holder.epoch(resource),
             // Entries are durable before they are applied, so this survives a restart.
-            floor: if mutant(108) { 0 } else { epoch },
+            floor: if Mutant::ForgetSeal.active() { 0 } else { epoch },
         };
         let starts = self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
         Acquaintance { own, starts: starts.collect(), epoch, counted }

@@ -22,10 +22,10 @@ use super::errand::{Errand, Errands};
 use super::{Demand, Key, Ticket, Wish};
 use crate::agent::answer;
 use crate::history::Report;
+use crate::model::mutants::Mutant;
 use crate::plan::{Plan, Task};
 use crate::state::{ClusterState, LeaderId};
 use crate::status::{Moment, Record};
-use shimai_model::mutants::mutant;
 use shimai_model::time::Instant;
 
 pub use status::RoundStatus;
@@ -342,7 +342,10 @@ impl Round {
     }
 
     fn is_ready(&self, index: usize) -> bool {
-        let is_met = |need: &Step| need.state == State::Over || mutant(124) && need.doing.action.task == Task::Promote;
+        let is_met = |need: &Step| {
+            need.state == State::Over
+                || Mutant::AddressBeforeServing.active() && need.doing.action.task == Task::Promote
+        };
         self.steps[index].needs.iter().all(|need| is_met(&self.steps[*need]))
     }
 

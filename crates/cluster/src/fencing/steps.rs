@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::device::{Device, Verb};
-use shimai_model::mutants::mutant;
+use crate::model::mutants::Mutant;
 
 /// The requested fence action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ pub(super) fn plan(devices: &[&Device], wish: Wish) -> VecDeque<Step> {
         let mut add = |task| steps.push_back(Step { device: device.name.clone(), task });
         let verb = shot(device, wish, devices.len() == 1);
         add(Task::Shoot(verb));
-        if device.offers(Verb::Status) && !mutant(127) {
+        if device.offers(Verb::Status) && !Mutant::TrustFenceWithoutStatus.active() {
             add(Task::Verify { is_off: device.word(verb) == "off" });
         }
     }

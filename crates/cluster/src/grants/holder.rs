@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::lease::{Answer, Permit, Renewal, Timing};
-use super::mutant;
 use super::record::{Entry, Grantee};
 use super::seat::{Context, Seat, Step};
+use crate::model::mutants::Mutant;
 use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
@@ -355,7 +355,7 @@ impl Holder {
         if sent >= self.answered.0 {
             self.answered = (sent, false);
         }
-        let ends = if mutant(112) { now } else { sent } + self.settings.timing.lease();
+        let ends = if Mutant::LeaseStartsAtReply.active() { now } else { sent } + self.settings.timing.lease();
         for (resource, epoch) in &answer.grants {
             if let Some(seat) = self.seats.get_mut(resource) {
                 seat.renew(*epoch, ends);

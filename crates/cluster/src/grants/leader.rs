@@ -12,8 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lease::{Answer, Renewal, Timing};
+use super::next_generation;
 use super::record::{Entry, Grantee, Record};
-use super::{mutant, next_generation};
+use crate::model::mutants::Mutant;
 use crate::state::{ClusterState, Incarnation, LeaderId};
 use shimai_model::time::Instant;
 
@@ -201,7 +202,7 @@ impl Leader {
         let interval = self.timing.renewal();
         let Some(reign) = &mut self.reign else { return };
         reign.note_heard(&renewal);
-        if mutant(113) {
+        if Mutant::RenewWithoutMajority.active() {
             return self.answer(now, state, &renewal, actions);
         }
         reign.waiting.insert(renewal.node.clone(), renewal);
@@ -278,7 +279,7 @@ impl Leader {
             let record = state.grants.record(resource).unwrap_or(&blank);
             let is_free =
                 !reign.proposed.contains_key(resource) && now >= reign.vacant_at(self.timing, resource, record);
-            let is_free = is_free || mutant(123) && is_fenced(state, record);
+            let is_free = is_free || Mutant::FencingShortensLease.active() && is_fenced(state, record);
             if let Some(grantee) = self.successor(state, resource, record).filter(|_| is_free) {
                 due.push((resource.clone(), grantee, record));
             }
@@ -314,7 +315,8 @@ impl Leader {
         let reign = self.reign.as_ref()?;
         let force = reign.forced.get(resource);
         let node = force.map(|force| &force.node).or_else(|| self.wants.get(resource))?;
-        let may_hold = record.candidates(|node| latest(state, node)).contains(&node.as_str()) || mutant(106);
+        let may_hold = record.candidates(|node| latest(state, node)).contains(&node.as_str())
+            || Mutant::GrantToAnyReplica.active();
         let incarnation = latest(state, node)?;
         let grantee = Grantee { node: node.clone(), incarnation };
         let is_new = record.holder.as_ref() != Some(&grantee);
@@ -338,11 +340,15 @@ impl Reign {
 
     /// The time after which every lease of the current holder must have expired.
     fn vacant_at(&self, timing: Timing, resource: &str, record: &Record) -> Instant {
-        if record.holder.is_none() || mutant(22) {
+        if record.holder.is_none() || Mutant::PromoteBeforeLeaseEnds.active() {
             return self.since;
         }
         let renewed = self.answered.get(resource).filter(|(epoch, _)| *epoch == record.epoch).map(|(_, at)| *at);
-        let since = if mutant(114) { renewed.unwrap_or_default() } else { self.since.max(renewed.unwrap_or_default()) };
+        let since = if Mutant::NewLeaderSkipsLeaseWait.active() {
+            renewed.unwrap_or_default()
+        } else {
+            self.since.max(renewed.unwrap_or_default())
+        };
         since + timing.wait()
     }
 

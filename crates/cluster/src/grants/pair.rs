@@ -20,10 +20,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::next_generation;
 use super::record::Grantee;
 use super::register::{Mark, Register, Vote};
-use super::{mutant, next_generation};
 use crate::fencing::delay::{Side, priority};
+use crate::model::mutants::Mutant;
 use crate::state::{Charter, ClusterState, Incarnation};
 use crate::status::Moment;
 use crate::{effective, schedule};
@@ -224,13 +225,15 @@ impl Pair {
     /// The peer that this node may fence in order to continue alone; `None` if the pair is not armed.
     #[must_use]
     pub fn armed_against(&self, view: View<'_>) -> Option<Grantee> {
-        let starts = if mutant(119) { latest_starts(view.state) } else { view.state.armed.clone() };
-        let is_pair = starts.keys().eq(view.voters) || mutant(121);
+        let starts =
+            if Mutant::RewriteVotersUnarmed.active() { latest_starts(view.state) } else { view.state.armed.clone() };
+        let is_pair = starts.keys().eq(view.voters) || Mutant::ArmLearner.active();
         let (node, incarnation) = starts.iter().find(|(node, _)| **node != self.node)?;
         // A later incarnation of the peer has not agreed to the arming.
         let is_latest = self.heard.is_none_or(|heard| heard == *incarnation);
         let is_armed = is_pair && starts.get(&self.node) == Some(&self.incarnation) && is_latest;
-        (is_armed || mutant(119)).then(|| Grantee { node: node.clone(), incarnation: *incarnation })
+        (is_armed || Mutant::RewriteVotersUnarmed.active())
+            .then(|| Grantee { node: node.clone(), incarnation: *incarnation })
     }
 
     /// The method by which this node would continue if its peer were lost now, if any.
@@ -309,7 +312,7 @@ impl Pair {
                 *again_at = Some(now + PAUSE);
                 return;
             }
-            Stage::Together if mutant(120) && is_confirmed => {
+            Stage::Together if Mutant::ConfirmationOutlivesRequest.active() && is_confirmed => {
                 actions.push(Action::StopConsensus);
                 now
             }
@@ -389,12 +392,12 @@ impl Pair {
 
     /// On the leader, proposes `Arm` once both nodes are voters, so that each may continue without the other.
     fn arm(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        let is_pair = view.means == Some(Means::Fencing) && view.voters.len() == 2 || mutant(121);
+        let is_pair = view.means == Some(Means::Fencing) && view.voters.len() == 2 || Mutant::ArmLearner.active();
         if !view.is_leading || !is_pair || self.stage != Stage::Together {
             return;
         }
         let mut starts = latest_starts(view.state);
-        starts.retain(|node, _| view.voters.contains(node) || mutant(121));
+        starts.retain(|node, _| view.voters.contains(node) || Mutant::ArmLearner.active());
         let is_complete = starts.len() == 2;
         let is_fresh = self.armed_at.is_some_and(|at| now.since(at) < PAUSE);
         if is_complete && view.state.armed != starts && !is_fresh {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::mutant;
+use crate::model::mutants::Mutant;
 use crate::state::{Incarnation, LeaderId};
 
 /// The grant record of one resource in the cluster log.
@@ -210,9 +210,9 @@ impl Record {
     /// Whether this incarnation of `node` holds the grant.
     #[must_use]
     pub fn is_held_by(&self, node: &str, incarnation: Incarnation) -> bool {
-        self.holder
-            .as_ref()
-            .is_some_and(|holder| holder.node == node && (holder.incarnation == incarnation || mutant(110)))
+        self.holder.as_ref().is_some_and(|holder| {
+            holder.node == node && (holder.incarnation == incarnation || Mutant::RestartKeepsGrant.active())
+        })
     }
 
     /// Whether `carried` are valid generations for an in-sync replica. The Primary flag in bit 0 is ignored.
@@ -252,7 +252,7 @@ impl Record {
         match entry {
             Entry::Grant { grantee, after, generations, judged } => {
                 self.expect_grant(by, grantee, *after, *judged, latest)?;
-                if !self.counted.contains_key(&grantee.node) && !mutant(106) {
+                if !self.counted.contains_key(&grantee.node) && !Mutant::GrantToAnyReplica.active() {
                     return Err(Refusal::NotCounted(grantee.node.clone()));
                 }
                 if self.unfit.get(&grantee.node) == Some(&grantee.incarnation) {
@@ -326,7 +326,7 @@ impl Record {
             return Err(Refusal::Epoch { expected: after, found: self.epoch });
         }
         expect_latest(grantee, latest)?;
-        let is_judged = judged == Some(by) || judged.is_some() && mutant(115);
+        let is_judged = judged == Some(by) || judged.is_some() && Mutant::TrustOtherLeadersClock.active();
         if self.holder.is_some() && !is_judged { Err(Refusal::Judgement) } else { Ok(()) }
     }
 
@@ -334,7 +334,7 @@ impl Record {
         if claim.epoch != self.epoch || self.holder.as_ref().is_none_or(|it| it.incarnation != claim.incarnation) {
             return Err(Refusal::NotHolder);
         }
-        if claim.version != self.version && !mutant(104) {
+        if claim.version != self.version && !Mutant::AcceptAnyRecordVersion.active() {
             return Err(Refusal::Version { expected: claim.version, found: self.version });
         }
         Ok(())

@@ -19,7 +19,7 @@
 
 use std::time::Duration;
 
-use super::mutant;
+use crate::model::mutants::Mutant;
 use crate::state::Charter;
 use shimai_model::time::Instant;
 
@@ -70,7 +70,9 @@ impl Register {
     pub(super) fn complete(&mut self, now: Instant, other: Option<Mark>) -> Option<Vote> {
         let own = self.writing.take()?;
         let vote = match other {
-            Some(other) if other.charter == own.charter && (!other.claims || mutant(126)) => Vote::Free,
+            Some(other) if other.charter == own.charter && (!other.claims || Mutant::IgnorePeerDiskClaim.active()) => {
+                Vote::Free
+            }
             Some(other) if other.charter == own.charter || other.charter.number > own.charter.number => Vote::Taken,
             _ => Vote::Unknown,
         };

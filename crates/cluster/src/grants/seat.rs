@@ -17,8 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::holder::{Action, Settings};
 use super::lease::Permit;
+use super::next_generation;
 use super::record::{Claim, Entry, Grantee, Record};
-use super::{mutant, next_generation};
+use crate::model::mutants::Mutant;
 use crate::state::Incarnation;
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
@@ -154,7 +155,7 @@ impl Seat {
     }
 
     fn begin(&mut self, tenure: u64) {
-        let first = if mutant(107) { Step::Disk } else { Step::Close };
+        let first = if Mutant::SuccessorSkipsSeal.active() { Step::Disk } else { Step::Close };
         self.held = Some(Held {
             epoch: self.record.epoch,
             tenure,
@@ -186,7 +187,7 @@ impl Seat {
         let Some(held) = self.held.take() else { return };
         self.stopping.get_or_insert((held.lease.unwrap_or(context.now).min(context.now), false));
         let resource = context.resource.to_owned();
-        if !mutant(118) {
+        if !Mutant::SessionsSurviveTenure.active() {
             context.actions.push(Action::End { resource, tenure: held.tenure });
         }
     }
@@ -345,8 +346,17 @@ impl Seat {
         let Some(held) = &self.held else { return };
         assert!(held.tenure <= held.epoch && held.epoch <= self.record.epoch, "an epoch that nobody granted");
         let is_required = |node: &String| held.required.contains(node) || held.told.is_none();
-        assert!(self.record.counted.keys().all(is_required) || mutant(101) || mutant(102) || mutant(117), "{held:?}");
-        assert!(held.counting.keys().all(is_required) || mutant(105), "a replica that may count is waited for");
+        assert!(
+            self.record.counted.keys().all(is_required)
+                || Mutant::ReplyWithoutRecordUpdate.active()
+                || Mutant::ReplyBeforeRecordUpdate.active()
+                || Mutant::FailedLocalDiskStaysInSync.active(),
+            "{held:?}"
+        );
+        assert!(
+            held.counting.keys().all(is_required) || Mutant::IgnoreJoiningReplica.active(),
+            "a replica that may count is waited for"
+        );
         assert!(
             held.counting.values().all(|(_, version)| *version == self.record.version),
             "an open proposal can commit"
@@ -391,7 +401,7 @@ impl Held {
     fn propose(&mut self, record: &Record, context: &mut Context<'_>) {
         let wanted = self.wanted(record, context);
         if let Some(Entry::Count { replica, claim }) = &wanted
-            && !mutant(105)
+            && !Mutant::IgnoreJoiningReplica.active()
         {
             self.counting.insert(replica.node.clone(), (replica.incarnation, claim.version));
         }
@@ -404,7 +414,7 @@ impl Held {
             return;
         }
         self.asked = Some((entry.clone(), context.now));
-        if let (Entry::Drop { generations, .. }, true) = (&entry, mutant(103)) {
+        if let (Entry::Drop { generations, .. }, true) = (&entry, Mutant::GenerationBeforeRecordUpdate.active()) {
             let resource = context.resource.to_owned();
             context.actions.push(Action::Advance { resource, generations: generations.clone() });
         }
@@ -421,7 +431,8 @@ impl Held {
             _ => {}
         }
         let can_go = |node: &String| {
-            let is_overlooked = mutant(101) || mutant(117) && node == context.node;
+            let is_overlooked = Mutant::ReplyWithoutRecordUpdate.active()
+                || Mutant::FailedLocalDiskStaysInSync.active() && node == context.node;
             self.counted_start(record, node).is_some()
                 && record.counted.keys().any(|other| other != node)
                 && !is_overlooked
@@ -460,7 +471,11 @@ impl Held {
         if self.durable != current {
             target.append(&mut self.required);
         }
-        let is_overlooked = |node: &String| mutant(101) || mutant(102) || mutant(117) && node == context.node;
+        let is_overlooked = |node: &String| {
+            Mutant::ReplyWithoutRecordUpdate.active()
+                || Mutant::ReplyBeforeRecordUpdate.active()
+                || Mutant::FailedLocalDiskStaysInSync.active() && node == context.node
+        };
         self.lost.retain(|(node, _)| target.contains(node));
         target.retain(|node| !(self.has_lost(node) && is_overlooked(node)));
         self.required = target;
