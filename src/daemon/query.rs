@@ -10,7 +10,8 @@ use super::server::Out;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::control::{Request, Response, Verb};
 use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::why::{self, Explanation};
+use crate::replica::why;
+use crate::replica::why::Explanation;
 
 /// Handles `status`: sends the structured status of the requested resources, and the cluster status if requested.
 pub(super) async fn status(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {

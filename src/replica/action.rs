@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use super::admin::handler::Handler;
+use super::admin::refusal::Refusal;
 use super::event::RememberedSizes;
-use super::handler::Handler;
-use super::refusal::Refusal;
-use super::snapshot::StoreOperation;
-use super::tenure::LostCopy;
+use super::lease::tenure::LostCopy;
+use super::split_brain::snapshot::StoreOperation;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CommandId, HandlerId, RequestId, SocketId, Ticket};
 

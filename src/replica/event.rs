@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::handler::Handler;
-use super::introduction::Expectation;
-use super::permission::Grant;
+use super::admin::handler::Handler;
+use super::lease::cluster_handshake::Expectation;
+use super::lease::reply_gate::Grant;
 use super::settings::{PeerSettings, VolumeSettings};
-use super::snapshot::FoundSnapshot;
+use super::split_brain::snapshot::FoundSnapshot;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CheckpointId, CommandId, HandlerId, RequestId, SocketId, Ticket};
 use crate::model::units::{Sector, SectorRange};

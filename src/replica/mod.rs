@@ -22,95 +22,22 @@
 //! comparison (`generation`), and sockets and files (`engine`).
 
 pub mod action;
-pub mod block_status;
-pub mod checkpoints;
-pub(crate) mod digests;
-pub mod divergence;
 pub mod event;
-pub mod handler;
-pub mod inspect;
-pub mod refusal;
-mod rejoin;
 pub mod settings;
-pub mod snapshot;
-pub(crate) mod store;
-pub mod why;
 
-mod activity;
-mod adjust;
-mod attach;
-mod bitmap_exchange;
-mod command;
-mod comparison;
-mod completion;
-mod concurrent_writes;
-mod conflicts;
-mod congestion;
+mod admin;
 mod connection;
-mod contents;
-mod decided;
-mod decision;
-mod differences;
-mod disk_error;
-mod disk_owner;
-mod disk_record;
-mod disk_timeout;
-mod effects;
-mod establish;
-mod extension;
-mod fencing;
-mod findings;
-mod flush;
-mod generations;
-mod handshake;
-mod introduction;
-mod keepalive;
-mod known_generations;
-mod law;
-mod link;
-mod managed_invalidate;
-mod marks;
-mod metadata_move;
-mod metadata_writer;
-mod nbd_port;
-mod node_ids;
-mod owed;
-mod packet;
-mod peer_read;
-mod peer_write;
-mod permission;
-mod promotion;
+mod disk;
+mod invariants;
+mod lease;
 mod random;
-mod rate;
-mod read;
-mod receive_epochs;
-mod repair;
-mod repair_run;
+mod receiver;
 mod request;
-mod resend;
-mod resize;
 mod resync;
-mod resync_source;
-mod resync_target;
-mod send_write;
-mod snapshot_copy;
-mod snapshot_read;
-mod stale;
-mod stale_disk;
+mod split_brain;
 mod state;
-mod state_request;
-mod status;
-mod sync_parameters;
-mod tenure;
-mod transfer;
-mod unheard;
 mod verify;
-mod verify_source;
-mod verify_target;
 mod volume;
-mod warnings;
-mod why_causes;
-mod wishes;
 
 #[cfg(test)]
 mod tests;
@@ -121,18 +48,24 @@ use bytes::{Bytes, BytesMut};
 use slab::Slab;
 
 pub use crate::model::mutants::mutant;
-pub use differences::{DifferenceRequest, DifferenceSample, Differences};
-pub use introduction::{Expectation, Precedence};
-pub use known_generations::KnownGenerations;
-pub use permission::Grant;
-pub(crate) use status::VolumeCondition;
-pub use tenure::{LostCopy, TenureFacts, VolumeTenure};
+pub(crate) use admin::status::VolumeCondition;
+pub use admin::{handler, inspect, refusal, why};
+pub(crate) use connection::digests;
+pub use disk::checkpoints;
+pub(crate) use disk::store;
+pub use lease::cluster_handshake::{Expectation, Precedence};
+pub use lease::reply_gate::Grant;
+pub use lease::tenure::{LostCopy, TenureFacts, VolumeTenure};
+pub use request::block_status;
+pub use split_brain::{divergence, snapshot};
+pub use state::known_generations::KnownGenerations;
+pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};
 
 use self::action::{Action, LogLevel, RequestError};
-use self::command::Commands;
+use self::admin::command::Commands;
+use self::connection::link::Peer;
 use self::event::Event;
-use self::link::Peer;
-use self::permission::Door;
+use self::lease::reply_gate::Door;
 use self::random::Random;
 use self::settings::{PEERS_MAX, Settings};
 use self::volume::{Owner, Pending, Ticketed, Volume};
@@ -154,7 +87,7 @@ pub struct Resource {
     /// I/O frozen because no copy of the data can be reached.
     suspended_no_data: bool,
     /// Set after this Primary has disconnected from a peer with the data, and expects to reconnect soon.
-    rejoin: Option<rejoin::Rejoin>,
+    rejoin: Option<connection::rejoin::Rejoin>,
     /// True while `Down` runs: no new connection or request is accepted.
     going_down: bool,
     volumes: Vec<Volume>,
@@ -163,25 +96,25 @@ pub struct Resource {
     requests: Slab<request::Parent>,
     /// Pieces of writes of applications, until the peer has confirmed their epoch.
     writes: Slab<request::Write>,
-    reads: Slab<read::Read>,
-    late_reads: Vec<read::LateRead>,
-    peer_writes: Slab<peer_write::PeerWrite>,
-    peer_reads: Slab<peer_read::PeerRead>,
-    resync_reads: Slab<resync_source::SourceRead>,
-    resync_writes: Slab<resync_target::TargetWrite>,
+    reads: Slab<request::read::Read>,
+    late_reads: Vec<request::read::LateRead>,
+    peer_writes: Slab<receiver::peer_write::PeerWrite>,
+    peer_reads: Slab<receiver::peer_read::PeerRead>,
+    resync_reads: Slab<resync::source::SourceRead>,
+    resync_writes: Slab<resync::target::TargetWrite>,
     /// The number of handler runs requested so far, from which their IDs are taken.
     handlers_run: u64,
     /// The blocks that an online verify is comparing.
-    comparisons: Slab<comparison::Comparison>,
+    comparisons: Slab<verify::comparison::Comparison>,
     /// Blocks on their way through an online repair.
-    repair_runs: Slab<repair_run::Run>,
+    repair_runs: Slab<verify::repair_run::Run>,
     /// The number of resyncs started so far.
     resyncs: u64,
     /// The disk operations in flight, by ticket.
     pending: Slab<Ticketed>,
     /// The snapshot store operations in flight, by ticket.
-    stores: Slab<snapshot::StorePending>,
-    undo_reads: Slab<snapshot_read::UndoRead>,
+    stores: Slab<split_brain::snapshot::StorePending>,
+    undo_reads: Slab<split_brain::snapshot_read::UndoRead>,
     commands: Commands,
     door: Door,
     /// True if the cluster manager was notified that the local disk lacks writes, and has not yet removed it from the
@@ -191,7 +124,7 @@ pub struct Resource {
     expected: Vec<Expectation>,
     /// Whether the local replica is in the in-sync set. `None` until the cluster manager has said.
     is_counted: Option<bool>,
-    nbd_port: nbd_port::NbdPort,
+    nbd_port: connection::nbd_port::NbdPort,
     /// Replies that wait for the lease to be renewed.
     held_replies: Vec<(RequestId, Result<Vec<Bytes>, RequestError>)>,
     random: Random,
@@ -247,7 +180,7 @@ impl Resource {
             own_loss_told: false,
             expected: Vec::new(),
             is_counted: None,
-            nbd_port: nbd_port::NbdPort::default(),
+            nbd_port: connection::nbd_port::NbdPort::default(),
             held_replies: Vec::new(),
             random: Random::new(settings.seed),
             now: Instant::default(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::handler::Handler;
+use super::admin::handler::Handler;
 pub use crate::generation::RoleConflict;
 use crate::metadata::layout::Placement;
 use crate::model::ids::{NodeId, VolumeNumber};

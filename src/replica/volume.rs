@@ -3,19 +3,19 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::attach::Attach;
-use super::checkpoints::Checkpoints;
-use super::conflicts::Conflicts;
-use super::differences::VerifyWaiters;
-use super::disk_record::RecordState;
+use super::disk::attach::Attach;
+use super::disk::checkpoints::Checkpoints;
+use super::disk::metadata_writer::{MetadataWriter, Then};
+use super::disk::resize::{Resize, SizeChange};
+use super::disk::store::Store;
 use super::event::{DeviceFacts, Request};
-use super::metadata_writer::{MetadataWriter, Then};
-use super::repair::RepairState;
-use super::resize::{Resize, SizeChange};
+use super::request::conflicts::Conflicts;
 use super::settings::VolumeSettings;
-use super::snapshot::Snapshots;
-use super::stale::LastDisks;
-use super::store::Store;
+use super::split_brain::snapshot::Snapshots;
+use super::state::disk_record::RecordState;
+use super::state::stale::LastDisks;
+use super::verify::differences::VerifyWaiters;
+use super::verify::repair::RepairState;
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
 use crate::metadata::layout::{Format, Layout};
@@ -111,7 +111,7 @@ pub(super) struct Disk {
     /// True if the node crashed as Primary and the disks have not been resynced since.
     pub(super) crashed_primary: bool,
     /// The stage of a clean close in progress, if any.
-    pub(super) closing: Option<super::attach::Closing>,
+    pub(super) closing: Option<super::disk::attach::Closing>,
     /// Grows with every attach: a pin in the activity log belongs to one incarnation of the disk.
     pub(super) incarnation: u64,
     /// The blocks that were out of sync before an `invalidate` set all bits.
@@ -201,7 +201,7 @@ pub(super) struct Volume {
     /// Admitted writes that are not submitted yet, because a handshake or a resync start forbids it.
     pub(super) postponed: Vec<usize>,
     /// Requests whose reply waits for a new generation or the reply gate, oldest first.
-    pub(super) frozen: Vec<super::completion::Frozen>,
+    pub(super) frozen: Vec<super::request::completion::Frozen>,
     /// The superblock version that must be durable before any reply is sent.
     pub(super) reply_gate: Option<u64>,
     /// After losing the local disk: the deadline until which replies wait for the peer to report its new generation.
@@ -217,7 +217,7 @@ pub(super) struct Volume {
     pub(super) in_flight: usize,
     /// Pieces of application writes between submission and completion.
     pub(super) writes_running: usize,
-    pub(super) flushes: slab::Slab<super::flush::Flush>,
+    pub(super) flushes: slab::Slab<super::request::flush::Flush>,
     pub(super) write_back_at: Option<Instant>,
     /// The generation that a diskless Primary shows to its applications.
     pub(super) exposed: GenerationId,

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::control::refusal::ConfigurationRefusal;
+use crate::replica::admin::refusal::Code;
 use crate::replica::event::DiskError;
-use crate::replica::refusal::Code;
 use crate::replica::settings::ReadBalancing;
 use crate::wire::auth::DigestAlgorithm;
 use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};

@@ -5,7 +5,7 @@ use super::*;
 use crate::control::refusal::StateRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::superblock::UnverifiedSuperblock;
-use crate::replica::refusal::Code;
+use crate::replica::admin::refusal::Code;
 
 const GROWN: usize = 12 << 20;
 /// A resync UUID.

@@ -1,8 +1,8 @@
 //! Tests that data discarded by a resync is saved before the source may start, and stays unchanged afterwards.
 
-use super::super::snapshot::{DiskMark, FoundSnapshot};
 use super::*;
 use crate::model::units::SectorRange;
+use crate::replica::split_brain::snapshot::{DiskMark, FoundSnapshot};
 
 /// The handshake values of the peer in a split brain.
 const RIVAL: Theirs = Theirs { current: THEIRS, bitmap: COMMON, changed_blocks: 2, ..EQUAL };
@@ -304,7 +304,7 @@ fn snapshot_read_error_detaches_the_disk_under_a_manager() {
         scene.write_alone();
         scene.holds_back = |operation| matches!(operation, DiskOperation::Read { area: Area::Data, .. });
         scene.meet_again(false);
-        scene.machine.door = super::super::permission::Door::new(is_managed);
+        scene.machine.door = crate::replica::lease::reply_gate::Door::new(is_managed);
         scene.fail_held();
         let state = scene.state();
         assert_eq!(

@@ -3,7 +3,7 @@
 use super::*;
 use crate::metadata::label::{Label, Owner, StoreId};
 use crate::metadata::probe::HEAD_BYTES;
-use crate::replica::store::{Damage, ExpectedOwner, OpenedStore, StoreEvent};
+use crate::replica::disk::store::{Damage, ExpectedOwner, OpenedStore, StoreEvent};
 
 /// The sectors of the XFS file system in [`xfs_head`].
 const XFS_SECTORS: u64 = 4096;

@@ -1,9 +1,9 @@
 //! Tests of which requests and packets the node accepts from a peer, and which it rejects.
 
-use super::super::refusal::Code;
 use super::*;
 use crate::control::refusal::StateRefusal;
 use crate::model::units::DEVICE_SECTORS_MAX;
+use crate::replica::admin::refusal::Code;
 use crate::wire::packet::{Data, DataFlags, Pattern, StateChange, Trim};
 
 fn code_of(packet: &Packet) -> Option<i32> {

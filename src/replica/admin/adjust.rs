@@ -1,0 +1,170 @@
+//! Changes options while the resource runs.
+//!
+//! No disconnect is needed. Options that the handshake compares are sent on the data stream as P_PROTOCOL_UPDATE and
+//! apply to the packets after it. The peer decodes this node's writes accordingly and does not compare the options, so
+//! its operator can adjust it later. A reconnect before then finds a mismatch. A node that knows of a recent change
+//! keeps retrying, so that it is not StandAlone once the peer is adjusted too. Authentication happens once per
+//! connection, so its options apply from the next connection.
+//!
+//! A change is applied or refused as a whole.
+
+use std::time::Duration;
+
+use super::refusal::Refusal;
+use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::model::state::{ConnectionState, Role};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::connection::digests::Digests;
+use crate::replica::connection::link::{Connection, Peer, Phase};
+use crate::replica::settings::{PeerSettings, VolumeSettings};
+use crate::wire::auth::Hash;
+use crate::wire::framing::Stream;
+use crate::wire::packet::{Packet, Protocol, ReplicationProtocol};
+
+/// The first protocol version that allows an online change of the replication protocol, data integrity digest or
+/// `allow-two-primaries`.
+const VERSION_MIN: u32 = 100;
+
+/// True if the current and the wanted settings are equal in everything that a handshake compares.
+fn agree(now: &Peer, wanted: &PeerSettings, digests: &Digests) -> bool {
+    let compared = |settings: &PeerSettings| {
+        (settings.protocol, settings.allow_two_primaries, settings.after_split_brain, settings.verify_alg.clone())
+    };
+    compared(&now.settings) == compared(wanted) && now.digests == *digests
+}
+
+impl Resource {
+    /// Applies new peer and volume settings, or refuses and changes nothing.
+    pub(in crate::replica) fn adjust(
+        &mut self,
+        peers: Vec<(PeerSettings, Digests)>,
+        volumes: Vec<VolumeSettings>,
+        suspend_without_data: bool,
+    ) -> Result<(), Refusal> {
+        for (peer, (wanted, digests)) in peers.iter().enumerate().take(self.peers.len()) {
+            self.refuse_net_options(peer, wanted, digests)?;
+        }
+        // I/O that is suspended for lack of data stays so until data is reachable or an operator resumes it.
+        self.settings.suspend_without_data = suspend_without_data;
+        let paces: Vec<_> = self.volumes.iter().map(|volume| volume.settings.resync).collect();
+        for (state, settings) in self.volumes.iter_mut().zip(volumes) {
+            state.settings = settings;
+        }
+        let mut tells_all = false;
+        for (peer, (wanted, digests)) in peers.into_iter().enumerate().take(self.peers.len()) {
+            tells_all |= self.take_net_options(peer, wanted, digests);
+        }
+        for (volume, before) in paces.into_iter().enumerate() {
+            if tells_all || before != self.volumes[volume].settings.resync {
+                self.tell_pace(volume);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores a peer's new net options. Returns true if an option that the handshake compares has changed.
+    fn take_net_options(&mut self, peer: usize, wanted: PeerSettings, digests: Digests) -> bool {
+        let before = self.own_protocol(peer);
+        let is_same = agree(&self.peers[peer], &wanted, &digests);
+        self.peers[peer].digests = digests;
+        self.peers[peer].settings = wanted;
+        if is_same {
+            return false;
+        }
+        self.peers[peer].has_new_terms = true;
+        let after = self.own_protocol(peer);
+        match &self.peers[peer].connection {
+            Connection::Linked(_) if before != after && self.version(peer) >= VERSION_MIN => {
+                self.send_connection(peer, Stream::Data, &Packet::ProtocolUpdate(after));
+            }
+            // Retry now: the last attempt may have failed on an option that was just corrected.
+            Connection::Establishing(_) => {
+                self.end_link(peer, ConnectionState::Unconnected);
+                self.start_connecting(peer, Duration::ZERO);
+            }
+            _ => {}
+        }
+        true
+    }
+
+    fn refuse_net_options(&self, peer: usize, wanted: &PeerSettings, digests: &Digests) -> Result<(), Refusal> {
+        let (now, in_use) = (&self.peers[peer].settings, &self.peers[peer].digests);
+        let Some(link) = self.peers[peer].link().filter(|_| !agree(&self.peers[peer], wanted, digests)) else {
+            return Ok(());
+        };
+        if !matches!(link.phase, Phase::Up) || self.is_shaking_hands(peer) {
+            let sentence = "a handshake is in progress; try again";
+            return Err(Refusal::state(StateRefusal::InTransientState, sentence));
+        }
+        let states = || (0..self.volumes.len()).map(|volume| self.view(volume, peer).conn);
+        let is_verifying = states().any(|conn| matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT));
+        let is_resyncing = states().any(|conn| conn.is_syncing()) && !is_verifying;
+        let both_primary = self.role == Role::Primary && self.peers[peer].role == Role::Primary;
+        let is_told = |settings: &PeerSettings| (settings.protocol, settings.allow_two_primaries);
+        let name = &self.settings.name;
+        let rows = [
+            (
+                link.version < VERSION_MIN
+                    && (is_told(now) != is_told(wanted) || in_use.integrity != digests.integrity),
+                ConfigurationRefusal::OnlineChangeNeedsPeer,
+                format!("disconnect {name}    (then adjust on both nodes)"),
+            ),
+            (
+                both_primary && !wanted.allow_two_primaries,
+                ConfigurationRefusal::BothPrimary,
+                format!("secondary {name}    (on one of them)"),
+            ),
+            (
+                both_primary && wanted.protocol != ReplicationProtocol::C,
+                ConfigurationRefusal::ProtocolCRequired,
+                format!("secondary {name}    (on one of them)"),
+            ),
+            (
+                is_verifying && now.verify_alg != wanted.verify_alg,
+                ConfigurationRefusal::VerifyRunning,
+                format!("wait-sync {name}"),
+            ),
+            (
+                is_resyncing && in_use.csums != digests.csums,
+                ConfigurationRefusal::CsumsDuringResync,
+                format!("wait-sync {name}"),
+            ),
+        ];
+        match rows.into_iter().find(|(is_refused, ..)| *is_refused) {
+            Some((_, code, next)) => Err(Refusal::configuration(code, code.text()).next(next)),
+            None => Ok(()),
+        }
+    }
+
+    /// Handles P_PROTOCOL_UPDATE: the peer's new options apply to everything it sends from here on.
+    pub(in crate::replica) fn on_protocol_update(&mut self, peer: usize, theirs: Protocol) {
+        let digest = Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes);
+        self.peers[peer].has_new_terms = true;
+        let Some(link) = self.peers[peer].link_mut() else { return };
+        link.data_reader.set_digest_bytes(digest);
+        // Fields that only matter during the handshake keep their original values.
+        let said = link.peer_protocol.take();
+        link.peer_protocol = Some(match said {
+            Some(Protocol { discard_my_data, dry_run, word, .. }) => {
+                Protocol { discard_my_data, dry_run, word, ..theirs }
+            }
+            None => theirs,
+        });
+    }
+
+    /// Disconnects because options that must match on both nodes differ. Retries if they changed recently, since the
+    /// other node is probably about to be adjusted.
+    pub(in crate::replica) fn refuse_terms(&mut self, peer: usize, reason: &str) {
+        self.stand_alone(peer, reason);
+        if !self.peers[peer].has_new_terms || self.going_down {
+            return;
+        }
+        let pause = self.peers[peer].settings.connect_interval;
+        let name = self.peers[peer].settings.name.clone();
+        let sentence =
+            format!("connection to {name}: reconnecting, because the options changed and the peer may change them too");
+        self.log(LogLevel::Info, sentence);
+        self.start_connecting(peer, pause);
+    }
+}

@@ -1,0 +1,622 @@
+//! Admin commands: one function per command, and the state of commands that wait for a condition.
+
+use std::collections::BTreeMap;
+
+use super::refusal::Refusal;
+use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::generation;
+use crate::model::ids::CommandId;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::Action;
+use crate::replica::connection::digests::Digests;
+use crate::replica::connection::link::Connection;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::disk::resize::Wanted;
+use crate::replica::event::Command;
+use crate::replica::settings::Fencing;
+use crate::replica::state::peer_request::{Agreement, Leaving};
+use crate::replica::state::promotion::Promotion;
+use crate::replica::state::{Origin, View};
+use crate::replica::verify::Part;
+use crate::wire::packet::UuidFlags;
+
+/// Admin commands that still await their reply.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Commands {
+    pub(in crate::replica) promotion: Option<Promotion>,
+    pub(in crate::replica) rejudge_promotion: bool,
+    /// The demotion that waits for I/O in flight to finish.
+    pub(in crate::replica) demotion: Option<CommandId>,
+    /// The demotion that proceeds even if clients have the volumes open: their sessions end with the tenure.
+    pub(in crate::replica) leaving_clients: Option<CommandId>,
+    /// Finished demotions, each with its number of superblocks not yet durable. With a slow disk, the node may be
+    /// demoted again meanwhile.
+    pub(in crate::replica) demoted: Vec<(CommandId, usize)>,
+    detaching: Vec<(usize, CommandId)>,
+    /// `invalidate` commands that wait for the resync of the next connection, by volume.
+    pub(in crate::replica) invalidating: Vec<(usize, CommandId)>,
+    wait_connect: Vec<CommandId>,
+    wait_sync: Vec<(usize, CommandId)>,
+    /// The command that is resolving a split brain.
+    pub(in crate::replica) resolving: Option<CommandId>,
+    down: Option<CommandId>,
+    /// Commands that wait for the last writes of a closed connection to finish.
+    pub(in crate::replica) parting: Vec<CommandId>,
+    /// True if this node has asked a Primary with a fencing policy to agree to the disconnect.
+    parting_asked: bool,
+    /// Peers to disconnect at the end of this event.
+    pub(in crate::replica) disconnect_now: Vec<usize>,
+    /// Digests for `Adjust` commands that have not arrived yet.
+    pub(in crate::replica) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
+}
+
+impl Commands {
+    /// Abandons a command whose caller no longer waits for the reply.
+    pub(in crate::replica) fn give_up(&mut self, id: CommandId) {
+        self.wait_connect.retain(|waiting| *waiting != id);
+        self.wait_sync.retain(|(_, waiting)| *waiting != id);
+        self.invalidating.retain(|(_, waiting)| *waiting != id);
+        if self.demotion == Some(id) {
+            self.demotion = None;
+        }
+        if let Some(promotion) = self.promotion.as_mut().filter(|promotion| promotion.id() == id) {
+            promotion.give_up();
+        }
+    }
+
+    /// True if this detach command is still pending. If the disk is dropped for another reason, the command gets its
+    /// reply and must not affect the next disk attached.
+    pub(in crate::replica) fn is_detaching(&self, id: CommandId) -> bool {
+        self.detaching.iter().any(|(_, waiting)| *waiting == id)
+    }
+
+    pub(in crate::replica) fn detaches(&self, volume: usize) -> bool {
+        self.detaching.iter().any(|(meant, _)| *meant == volume)
+    }
+
+    /// Removes a pending detach command. Returns true if it was still pending.
+    pub(in crate::replica) fn forget_detach(&mut self, id: CommandId) -> bool {
+        let before = self.detaching.len();
+        self.detaching.retain(|(_, waiting)| *waiting != id);
+        self.detaching.len() < before
+    }
+}
+
+impl Resource {
+    pub(in crate::replica) fn answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        self.actions.push(Action::Answer { id, result });
+    }
+
+    pub(in crate::replica) fn on_command(&mut self, id: CommandId, command: Command) {
+        let result = match command {
+            Command::Attach { volume, facts } => return self.begin_attach(id, volume, facts),
+            Command::Detach { volume, force } => return self.detach(id, volume, force),
+            Command::Connect { discard_my_data, without_undo } => self.connect(discard_my_data, without_undo),
+            Command::Resolve { keeps_ours, without_undo } => return self.resolve(id, keeps_ours, without_undo),
+            Command::Disconnect { force } => return self.disconnect(id, force),
+            Command::Primary { force } => return self.begin_promotion(id, force),
+            Command::Secondary => return self.begin_demotion(id),
+            Command::Invalidate { volume } => return self.invalidate(id, volume, false),
+            Command::InvalidateRemote { volume } => return self.invalidate(id, volume, true),
+            Command::Verify { volume, start, stop } => return self.verify(id, volume, Part { start, stop }),
+            Command::Resize { volume, sectors, assume_peer_has_space, assume_clean } => {
+                return self.resize(id, volume, Wanted { sectors, assume_peer_has_space, assume_clean });
+            }
+            Command::Outdate { volume } => return self.outdate(id, volume),
+            Command::PauseSync { volume } => self.set_pause(volume, true),
+            Command::ResumeSync { volume } => self.set_pause(volume, false),
+            Command::SuspendIo => self.set_suspended(true),
+            Command::ResumeIo => self.set_suspended(false),
+            Command::NewCurrentUuid { volume, clear_bitmap } => return self.new_current_uuid(id, volume, clear_bitmap),
+            Command::ForgetSnapshot { volume } => self.forget_snapshot(volume),
+            Command::Checkpoint(checkpoint) => self.make_checkpoint(checkpoint),
+            Command::ForgetCheckpoint(checkpoint) => {
+                self.forget_checkpoint(checkpoint);
+                Ok(())
+            }
+            Command::WaitConnect => return self.commands.wait_connect.push(id),
+            Command::WaitSync { volume } => return self.commands.wait_sync.push((volume, id)),
+            Command::Part { keeps_secondary } => return self.part(id, keeps_secondary),
+            Command::Vouch { is_own } => self.vouch(is_own),
+            Command::StepDown => {
+                self.commands.leaving_clients = Some(id);
+                return self.begin_demotion(id);
+            }
+            Command::Abdicate => return self.abdicate(id),
+            Command::Down => return self.begin_down(id),
+            Command::Adjust { peers, volumes, handlers, suspend_without_data } => {
+                let staged = self.commands.staged_digests.remove(&id);
+                let digests = staged.unwrap_or_else(|| peers.iter().map(Digests::of).collect());
+                let result = self.adjust(peers.into_iter().zip(digests).collect(), volumes, suspend_without_data);
+                if result.is_ok() {
+                    self.settings.handlers = handlers;
+                }
+                result
+            }
+        };
+        self.answer(id, result);
+    }
+
+    fn connect(&mut self, discard_my_data: bool, without_undo: bool) -> Result<(), Refusal> {
+        if self.peers.is_empty() {
+            return Err(StateRefusal::NoNetConfig.into());
+        }
+        if discard_my_data {
+            self.refuse_to_discard()?;
+        }
+        let idle: Vec<usize> =
+            (0..self.peers.len()).filter(|peer| matches!(self.peers[*peer].connection, Connection::Off)).collect();
+        if idle.is_empty() {
+            return Err(Refusal::configuration(
+                ConfigurationRefusal::AlreadyConnected,
+                format!("{} is already connected or connecting", self.settings.name),
+            ));
+        }
+        for peer in idle {
+            self.peers[peer].discard_my_data = discard_my_data;
+            self.peers[peer].without_undo = without_undo;
+            (self.peers[peer].reason, self.peers[peer].last_loss) = (None, None);
+            self.start_connecting(peer, std::time::Duration::ZERO);
+        }
+        Ok(())
+    }
+
+    pub(in crate::replica) fn refuse_to_discard(&self) -> Result<(), Refusal> {
+        if self.role != Role::Primary {
+            return Ok(());
+        }
+        let sentence = "a Primary cannot discard its data: it is in use";
+        let refusal = Refusal::configuration(ConfigurationRefusal::DiscardWhilePrimary, sentence);
+        Err(refusal.next(format!("secondary {}", self.settings.name)))
+    }
+
+    fn disconnect(&mut self, id: CommandId, force: bool) {
+        let mut asked = false;
+        for peer in 0..self.peers.len() {
+            let connected =
+                (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+            if connected && !force && !asked {
+                if let Some(refusal) = self.refuse_to_disconnect(peer) {
+                    return self.answer(id, Err(refusal));
+                }
+                asked = true;
+                let how = if self.outdates_on_leaving(peer) { Leaving::OutdatesPeer } else { Leaving::Plain };
+                self.ask_to_leave(peer, how, id);
+            } else if self.peers[peer].conn != ConnectionState::StandAlone {
+                self.leave(peer);
+            } else {
+                self.stop_listening(peer);
+            }
+        }
+        if !asked {
+            self.answer(id, Ok(()));
+        }
+    }
+
+    /// True if a disconnect must outdate the peer's disk. A Primary with a fencing policy cannot continue alone
+    /// otherwise.
+    fn outdates_on_leaving(&self, peer: usize) -> bool {
+        self.role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare
+    }
+
+    /// The refusal for a disconnect that the state rules forbid, as when a Primary needs the peer's data.
+    fn refuse_to_disconnect(&self, peer: usize) -> Option<Refusal> {
+        (0..self.volumes.len()).find_map(|volume| {
+            let view = self.view(volume, peer);
+            let left = if self.outdates_on_leaving(peer) { view.with_old_peer() } else { view };
+            let wanted = View { conn: ConnectionState::Disconnecting, ..left };
+            let code = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Wish).err()?;
+            let number = self.volumes[volume].settings.number;
+            let sentence = format!("{}; volume {number} is {} here", code.text(), view.disk);
+            let name = &self.settings.name;
+            let next = match view.disk {
+                DiskState::Diskless => format!("attach {name}/{number}"),
+                _ if view.conn > ConnectionState::Connected => format!("wait-sync {name}"),
+                _ => format!("why {name}"),
+            };
+            Some(Refusal::state(code, sentence).next(next))
+        })
+    }
+
+    fn leave(&mut self, peer: usize) {
+        self.end_link(peer, ConnectionState::Disconnecting);
+        self.peers[peer].reason = Some("disconnected by the operator".into());
+    }
+
+    pub(in crate::replica) fn detach(&mut self, id: CommandId, volume: usize, force: bool) {
+        if let Err(refusal) = self.refuse_without_disk(volume) {
+            return self.answer(id, Err(refusal));
+        }
+        if !force && self.volumes[volume].attach.is_some() {
+            let refusal = Refusal::state(StateRefusal::InTransientState, "the disk is being attached; try again");
+            return self.answer(id, Err(refusal));
+        }
+        if !force && (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
+            let sentence = "a handshake is in progress; try again";
+            return self.answer(id, Err(Refusal::state(StateRefusal::InTransientState, sentence)));
+        }
+        self.commands.detaching.push((volume, id));
+        if force {
+            return self.abandon_operations(volume, "the disk was detached by force");
+        }
+        for peer in 0..self.peers.len() {
+            let view = self.view(volume, peer);
+            let wanted = View { disk: DiskState::Failed, ..view };
+            let judged = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Wish);
+            if let Err(code) = judged {
+                self.commands.forget_detach(id);
+                let sentence = format!("{}: this is the only UpToDate copy, and it is in use", code.text());
+                let refusal = Refusal::state(code, sentence).next(format!("secondary {}", self.settings.name));
+                return self.answer(id, Err(refusal));
+            }
+            if view.conn >= ConnectionState::Connected {
+                return self.ask_to_detach(volume, peer, id);
+            }
+        }
+        self.begin_close(volume);
+    }
+
+    fn invalidate(&mut self, id: CommandId, volume: usize, remote: bool) {
+        let Some(peer) = (0..self.peers.len()).next() else {
+            return self.answer(id, Err(StateRefusal::NoNetConfig.into()));
+        };
+        let view = self.view(volume, peer);
+        let conn = if remote { ConnectionState::StartingSyncS } else { ConnectionState::StartingSyncT };
+        let wanted = View { conn, ..view };
+        if view.conn < ConnectionState::Connected {
+            return self.invalidate_alone(id, volume, peer, remote);
+        }
+        let missing = crate::replica::state::peer_request::refusal_of_full_sync(view, conn);
+        let judged = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Wish).err();
+        if let Some(code) = missing.or(judged) {
+            let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
+            let sentence =
+                format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);
+            return self.answer(id, Err(Refusal::state(code, sentence).next(format!("why {}", self.settings.name))));
+        }
+        if remote && self.must_drop_peer_first(peer) {
+            return self.invalidate_in_sync_peer(id, volume, peer);
+        }
+        let agreement = if remote { Agreement::InvalidateRemote(id) } else { Agreement::Invalidate(id) };
+        self.ask_connection(volume, peer, conn, agreement);
+    }
+
+    fn forget_snapshot(&mut self, volume: usize) -> Result<(), Refusal> {
+        if self.remove_snapshot(volume) {
+            return Ok(());
+        }
+        let sentence = format!("volume {} has no undo snapshot", self.volumes[volume].settings.number);
+        Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence))
+    }
+
+    /// Runs `invalidate` or `invalidate-remote` without a connection. Allowed only when StandAlone, and only against
+    /// the Secondary's data.
+    fn invalidate_alone(&mut self, id: CommandId, volume: usize, peer: usize, remote: bool) {
+        let stand_alone = self.peers[peer].conn == ConnectionState::StandAlone;
+        let was_good = self.volumes[volume].disk_state > DiskState::Inconsistent;
+        let right_role = self.role == if remote { Role::Primary } else { Role::Secondary };
+        if !stand_alone || !right_role || !self.volumes[volume].has_disk() {
+            let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
+            let next = if stand_alone {
+                format!("connect {name}")
+            } else {
+                format!("up {name}    (on {other}; this node is already trying to connect)")
+            };
+            let refusal = Refusal::from(StateRefusal::NeedConnection).next(next);
+            return self.answer(id, Err(refusal));
+        }
+        if !remote {
+            let node = self.peers[peer].settings.node_id.index();
+            // A repeated `invalidate` skips this: nothing was written since the first.
+            if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| was_good) {
+                let slot = disk.slot(node);
+                disk.invalidate(slot);
+            }
+            self.need_full_sync(volume, peer);
+        }
+        self.set_all_bits(volume, peer);
+        let view = self.view(volume, peer);
+        let new = if remote {
+            View { pdsk: DiskState::Inconsistent, ..view }
+        } else {
+            View { disk: DiskState::Inconsistent, ..view }
+        };
+        self.change_fact(volume, peer, new);
+        if !remote {
+            // The superblock's full-sync flag stands for all bits, so the bitmap pages can be written later.
+            return self.after_superblock(volume, Then::Answer(id));
+        }
+        self.superblock_changed(volume);
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            disk.after_pages(Then::Invalidated(id));
+        }
+    }
+
+    fn outdate(&mut self, id: CommandId, volume: usize) {
+        if let Err(refusal) = self.refuse_without_disk(volume) {
+            return self.answer(id, Err(refusal));
+        }
+        for peer in 0..self.peers.len() {
+            let view = self.view(volume, peer);
+            if view.disk < DiskState::Outdated {
+                // An Inconsistent disk must not become Outdated, which claims that the data is intact.
+                let number = self.volumes[volume].settings.number;
+                let sentence = format!("{}; volume {number} is {}", StateRefusal::LowerThanOutdated.text(), view.disk);
+                return self.answer(id, Err(Refusal::state(StateRefusal::LowerThanOutdated, sentence)));
+            }
+            // While connected, the state rules would silently make the disk UpToDate again.
+            if view.conn >= ConnectionState::Connected && view.disk > DiskState::Outdated {
+                let refusal = Refusal::from(StateRefusal::ConnectedOutdates);
+                return self.answer(id, Err(refusal.next(format!("disconnect {}", self.settings.name))));
+            }
+            if let Err(code) = self.change(volume, peer, View { disk: DiskState::Outdated, ..view }, Origin::Wish) {
+                let sentence =
+                    format!("{}; volume {} is {}", code.text(), self.volumes[volume].settings.number, view.disk);
+                return self.answer(id, Err(Refusal::state(code, sentence)));
+            }
+        }
+        self.after_superblock(volume, Then::Answer(id));
+    }
+
+    fn set_pause(&mut self, volume: usize, pause: bool) -> Result<(), Refusal> {
+        for peer in 0..self.peers.len() {
+            let view = self.view(volume, peer);
+            if view.user_isp == pause {
+                let (name, number) = (&self.settings.name, self.volumes[volume].settings.number);
+                let (code, next) = match (pause, view.peer_isp) {
+                    (false, false) if view.aftr_isp => (ConfigurationRefusal::PausedByDependency, None),
+                    (true, _) => (ConfigurationRefusal::PauseAlreadySet, None),
+                    (false, false) => (ConfigurationRefusal::PauseAlreadyClear, None),
+                    (false, true) => {
+                        let other = &self.peers[peer].settings.name;
+                        (
+                            ConfigurationRefusal::PausedByPeer,
+                            Some(format!("resume-sync {name}/{number}    (on {other})")),
+                        )
+                    }
+                };
+                let refusal = Refusal::configuration(code, code.text());
+                return Err(next.into_iter().fold(refusal, Refusal::next));
+            }
+            self.change_fact(volume, peer, View { user_isp: pause, ..view });
+        }
+        Ok(())
+    }
+
+    /// Sets or clears the `resync-after` pause. `held` is true while a resync that must finish first is running.
+    pub(in crate::replica) fn on_resync_order(&mut self, volume: usize, held: bool) {
+        for peer in 0..self.peers.len() {
+            let view = self.view(volume, peer);
+            self.change_fact(volume, peer, View { aftr_isp: held, ..view });
+        }
+    }
+
+    /// True if resyncs ordered after this volume must wait, because it is in a resync or verify, or is paused. Always
+    /// false without a disk.
+    #[must_use]
+    pub fn holds_up_resyncs(&self, volume: usize) -> bool {
+        self.volumes[volume].has_disk()
+            && (0..self.peers.len()).any(|peer| {
+                let view = self.view(volume, peer);
+                view.conn.is_syncing() || view.user_isp || view.peer_isp || view.aftr_isp
+            })
+    }
+
+    fn set_suspended(&mut self, suspended: bool) -> Result<(), Refusal> {
+        if !suspended && self.awaits_manager() {
+            let sentence = "an in-sync copy was lost, and could be promoted without new writes: I/O resumes automatically \
+                 once a majority of the cluster has recorded the loss";
+            let refusal = Refusal::state(StateRefusal::PrimaryNop, sentence);
+            return Err(Refusal { next: Some("quorum status".into()), ..refusal });
+        }
+        if !suspended && self.door.is_frozen() {
+            (0..self.peers.len()).for_each(|peer| self.end_silent_handshake(peer));
+            if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
+                // Resuming would start a new generation while the handshake is comparing generations.
+                let sentence = "a handshake is in progress; try again";
+                return Err(Refusal::state(StateRefusal::InTransientState, sentence));
+            }
+        }
+        self.suspended = suspended;
+        if !suspended {
+            self.suspended_no_data = false;
+            self.thaw("an operator resumed I/O");
+            for volume in 0..self.volumes.len() {
+                self.release_frozen(volume);
+                self.settle_blocked(volume);
+            }
+        }
+        Ok(())
+    }
+
+    fn new_current_uuid(&mut self, id: CommandId, volume: usize, clear_bitmap: bool) {
+        if let Err(refusal) = self.refuse_without_disk(volume) {
+            return self.answer(id, Err(refusal));
+        }
+        for peer in 0..self.peers.len() {
+            let view = self.view(volume, peer);
+            let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+            let (random, primary) = (self.random.next_u64(), self.role == Role::Primary);
+            let fresh = self.own_tuple(volume, peer).is_some_and(|own| own.current.is_just_created());
+            let skip = clear_bitmap && fresh && view.conn == ConnectionState::Connected && self.version(peer) >= 90;
+            if !skip && view.conn != ConnectionState::StandAlone {
+                let code = ConfigurationRefusal::ConnectedAlready;
+                let refusal =
+                    Refusal::configuration(code, code.text()).next(format!("disconnect {}", self.settings.name));
+                return self.answer(id, Err(refusal));
+            }
+            let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+            let generations = &mut disk.superblock.generations;
+            if skip {
+                generation::skip_initial_sync(generations, index, random, primary, rules);
+            } else {
+                generation::new_current_by_admin(generations, index, random, primary, rules);
+            }
+            if clear_bitmap {
+                (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.clear_all(slot));
+                self.forget_peer_disk(volume);
+                // A copy of the disk taken after the reply may read these blocks before they are written.
+                let running = self
+                    .writes
+                    .iter()
+                    .filter(|(_, it)| it.volume == volume && it.local == crate::replica::request::Local::Running);
+                let ranges: Vec<_> = running.map(|(_, write)| write.range).collect();
+                for range in ranges {
+                    self.mark_out_of_sync(volume, range);
+                }
+            }
+            if skip {
+                self.send_uuids_with(volume, peer, UuidFlags::SKIP_INITIAL_SYNC);
+                self.change_fact(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
+                self.peers[peer].volumes[volume].declared_equal = true;
+            }
+        }
+        self.after_superblock(volume, Then::Answer(id));
+    }
+
+    fn begin_down(&mut self, id: CommandId) {
+        // The manager has already demoted this node. Any remaining client belongs to a tenure that has ended.
+        let has_stepped_down =
+            self.door.is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
+        if let Some(refusal) = self.refuse_while_open().filter(|_| !has_stepped_down) {
+            return self.answer(id, Err(refusal));
+        }
+        self.commands.down = Some(id);
+    }
+
+    /// The `DeviceInUse` refusal, if a client has any volume open.
+    pub(in crate::replica) fn refuse_while_open(&self) -> Option<Refusal> {
+        let volume = self.volumes.iter().find(|volume| volume.openers > 0)?;
+        let who = if volume.openers == 1 { "1 client has".into() } else { format!("{} clients have", volume.openers) };
+        let sentence = format!("{}: {who} volume {} open", StateRefusal::DeviceInUse.text(), volume.settings.number);
+        Some(Refusal::state(StateRefusal::DeviceInUse, sentence))
+    }
+
+    /// Advances the pending commands, and replies to those whose condition now holds.
+    pub(in crate::replica) fn settle_commands(&mut self) {
+        for peer in std::mem::take(&mut self.commands.disconnect_now) {
+            self.leave(peer);
+        }
+        self.settle_promotion();
+        if self.commands.demotion.is_some() {
+            self.settle_demotion();
+        }
+        self.settle_detaching();
+        self.settle_invalidations();
+        self.settle_waiting();
+        self.settle_parting();
+        self.settle_down();
+    }
+
+    fn settle_detaching(&mut self) {
+        if self.commands.detaching.is_empty() {
+            return;
+        }
+        let (gone, left): (Vec<_>, Vec<_>) = std::mem::take(&mut self.commands.detaching)
+            .into_iter()
+            .partition(|(volume, _)| self.volumes[*volume].disk_state == DiskState::Diskless);
+        self.commands.detaching.extend(left);
+        for (_, id) in gone {
+            self.answer(id, Ok(()));
+        }
+    }
+
+    fn settle_waiting(&mut self) {
+        if !self.commands.wait_connect.is_empty() {
+            let connected = (0..self.peers.len()).all(|peer| {
+                (0..self.volumes.len()).all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected)
+            });
+            if connected {
+                for id in std::mem::take(&mut self.commands.wait_connect) {
+                    self.answer(id, Ok(()));
+                }
+            }
+        }
+        self.settle_resolving();
+        if self.commands.wait_sync.is_empty() {
+            return;
+        }
+        let (done, left): (Vec<_>, Vec<_>) = std::mem::take(&mut self.commands.wait_sync)
+            .into_iter()
+            .partition(|(volume, _)| (0..self.peers.len()).all(|peer| self.is_in_sync(*volume, peer)));
+        self.commands.wait_sync.extend(left);
+        for (_, id) in done {
+            self.answer(id, Ok(()));
+        }
+    }
+
+    /// True if the volume is Connected and needs no resync. Connected alone is not enough: an aborted resync leaves the
+    /// target Connected and Inconsistent. An intentionally diskless volume needs no local disk.
+    fn is_in_sync(&self, volume: usize, peer: usize) -> bool {
+        let view = self.view(volume, peer);
+        // After a resize the source stays Connected until the resync of the added part has begun.
+        view.conn == ConnectionState::Connected
+            && !self.is_to_sync_added(volume, peer)
+            && view.pdsk == DiskState::UpToDate
+            && (view.disk == DiskState::UpToDate || self.is_client(volume))
+    }
+
+    /// Asks a Primary with a fencing policy, once, to agree to a disconnect that outdates the local disks. It would
+    /// fence a peer that just disappears. Returns true while the reply is pending.
+    fn parts_from_primary(&mut self, peer: usize) -> bool {
+        let is_connected =
+            (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+        let concerns = self.peers[peer].role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare;
+        // A Primary without an UpToDate disk does not fence, and the local disk must stay usable.
+        let has_data = (0..self.volumes.len()).any(|volume| self.view(volume, peer).pdsk == DiskState::UpToDate);
+        if !is_connected || !concerns || !has_data {
+            return false;
+        }
+        if !std::mem::replace(&mut self.commands.parting_asked, true) {
+            self.ask_to_leave(peer, Leaving::OutdatesUs, CommandId::OF_THE_MACHINE);
+        }
+        self.peers[peer].request.is_some()
+    }
+
+    /// Advances `down`: demotes, disconnects, then detaches, as each step becomes possible.
+    fn settle_down(&mut self) {
+        let Some(id) = self.commands.down else { return };
+        if self.role == Role::Primary {
+            if self.commands.demotion.is_some() || self.commands.promotion.is_some() {
+                return;
+            }
+            if let Some(refusal) = self.refuse_while_open() {
+                // A client opened a volume while the command waited to demote.
+                return self.end_down(id, Err(refusal));
+            }
+            self.commands.demotion = Some(CommandId::OF_THE_MACHINE);
+            return self.settle_demotion();
+        }
+        self.going_down = true;
+        for peer in 0..self.peers.len() {
+            if self.parts_from_primary(peer) {
+                return;
+            }
+            self.stop_listening(peer);
+            if self.peers[peer].conn != ConnectionState::StandAlone {
+                self.leave(peer);
+            }
+        }
+        for volume in 0..self.volumes.len() {
+            let state = &self.volumes[volume];
+            if state.disk.as_ref().is_some_and(|disk| disk.closing.is_none()) && state.disk_state > DiskState::Failed {
+                let drained = (0..self.peers.len()).all(|peer| self.is_drained(peer));
+                if drained {
+                    self.begin_close(volume);
+                    self.settle_disk(volume);
+                }
+            }
+        }
+        if self.volumes.iter().all(|volume| volume.disk_state == DiskState::Diskless) {
+            self.end_down(id, Ok(()));
+        }
+    }
+
+    fn end_down(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        self.commands.down = None;
+        self.commands.parting_asked = false;
+        self.going_down = false;
+        self.answer(id, result);
+    }
+}

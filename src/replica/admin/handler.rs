@@ -1,0 +1,179 @@
+//! The handlers of the `.res` file: which exist, and which ones the state machine waits for.
+//!
+//! The state machine requests a run and continues. Three exit codes matter: `fence-peer` reports whether the peer can
+//! still be in use, and the two `before-resync-*` handlers whether a resync may begin. A result that is no longer
+//! relevant is ignored. A handler that is not configured counts as exit code 0, except `fence-peer`, without which the
+//! peer's state stays unknown.
+//!
+//! `engine` builds the command and its environment, and `fencing` applies the result of `fence-peer`.
+
+use crate::model::ids::HandlerId;
+use crate::model::state::ConnectionState;
+use crate::replica::Resource;
+use crate::replica::action::{Action, LogLevel};
+use crate::replica::connection::link::BeforeResync;
+
+/// The events for which a handler can be configured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Handler {
+    /// A Primary has lost its last UpToDate replica.
+    PriOnInconDegr,
+    /// A Primary lost the automatic split-brain recovery and could not be demoted.
+    PriLostAfterSb,
+    /// A Primary would have to become resync target.
+    PriLost,
+    /// A split brain was detected. It may still be resolved automatically.
+    InitialSplitBrain,
+    /// A split brain was detected and is not resolved.
+    SplitBrain,
+    /// A Primary, or a node being promoted, must make sure that its peer cannot write.
+    FencePeer,
+    /// The peer is UpToDate again after a resync.
+    UnfencePeer,
+    /// The backing device has failed.
+    LocalIoError,
+    /// This node is about to become resync target.
+    BeforeResyncTarget,
+    /// This node has finished a resync as target.
+    AfterResyncTarget,
+    /// This node is about to become resync source.
+    BeforeResyncSource,
+    /// A verify has ended and found differences.
+    OutOfSync,
+}
+
+impl Handler {
+    /// Every handler with its name in the configuration.
+    const NAMES: [(Self, &'static str); 12] = [
+        (Self::PriOnInconDegr, "pri-on-incon-degr"),
+        (Self::PriLostAfterSb, "pri-lost-after-sb"),
+        (Self::PriLost, "pri-lost"),
+        (Self::InitialSplitBrain, "initial-split-brain"),
+        (Self::SplitBrain, "split-brain"),
+        (Self::FencePeer, "fence-peer"),
+        (Self::UnfencePeer, "unfence-peer"),
+        (Self::LocalIoError, "local-io-error"),
+        (Self::BeforeResyncTarget, "before-resync-target"),
+        (Self::AfterResyncTarget, "after-resync-target"),
+        (Self::BeforeResyncSource, "before-resync-source"),
+        (Self::OutOfSync, "out-of-sync"),
+    ];
+
+    /// The handler's name in the configuration.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        Self::NAMES.iter().find(|(handler, _)| *handler == self).map_or("", |(_, name)| name)
+    }
+
+    /// The handler with this configuration name. `None` if shimai never runs such a handler.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::NAMES.iter().find(|(_, known)| *known == name).map(|(handler, _)| *handler)
+    }
+}
+
+/// Describes a handler's exit status for a log line.
+pub(in crate::replica) fn exit_words(exit: Option<u8>) -> String {
+    exit.map_or_else(|| "did not exit normally".to_owned(), |code| format!("returned {code}"))
+}
+
+impl Resource {
+    /// True if this handler is configured.
+    pub(in crate::replica) fn has_handler(&self, handler: Handler) -> bool {
+        self.settings.handlers.contains_key(&handler)
+    }
+
+    /// Requests a run of a handler and returns the run's ID. `None` if the handler is not configured.
+    pub(in crate::replica) fn run_handler(
+        &mut self,
+        handler: Handler,
+        volume: Option<usize>,
+        peer: Option<usize>,
+    ) -> Option<HandlerId> {
+        if !self.has_handler(handler) {
+            self.actions.push(Action::MissHandler { handler, volume, peer });
+            return None;
+        }
+        self.handlers_run += 1;
+        let id = HandlerId(self.handlers_run);
+        self.actions.push(Action::RunHandler { id, handler, volume, peer });
+        Some(id)
+    }
+
+    /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
+    pub(in crate::replica) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
+        for peer in 0..self.peers.len() {
+            if self.peers[peer].fence == Some(id) {
+                return self.on_fence_ended(peer, exit);
+            }
+            for volume in 0..self.volumes.len() {
+                match self.peers[peer].volumes[volume].before_resync {
+                    BeforeResync::Running(asked, handler) if asked == id => {
+                        return self.on_before_resync_ended(volume, peer, handler, exit);
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Like `lets_resync_begin`, but consumes the permission, so that the next resync runs the handler again.
+    pub(in crate::replica) fn may_begin_resync(&mut self, volume: usize, peer: usize, handler: Handler) -> bool {
+        let may = self.lets_resync_begin(volume, peer, handler);
+        if may {
+            self.peers[peer].volumes[volume].before_resync = BeforeResync::Unasked;
+        }
+        may
+    }
+
+    /// True if the before-resync handler has passed or is not configured. Otherwise starts it if necessary; its
+    /// completion resumes the resync.
+    pub(in crate::replica) fn lets_resync_begin(&mut self, volume: usize, peer: usize, handler: Handler) -> bool {
+        match self.peers[peer].volumes[volume].before_resync {
+            BeforeResync::Passed => true,
+            BeforeResync::Running(..) => false,
+            BeforeResync::Unasked => match self.run_handler(handler, Some(volume), Some(peer)) {
+                None => {
+                    self.peers[peer].volumes[volume].before_resync = BeforeResync::Passed;
+                    true
+                }
+                Some(id) => {
+                    self.peers[peer].volumes[volume].before_resync = BeforeResync::Running(id, handler);
+                    false
+                }
+            },
+        }
+    }
+
+    fn on_before_resync_ended(&mut self, volume: usize, peer: usize, handler: Handler, exit: Option<u8>) {
+        // DRBD's old tools exit with 3 for a handler that they do not know.
+        let passes = exit == Some(0) || (handler == Handler::BeforeResyncSource && exit == Some(3));
+        if !passes {
+            self.peers[peer].volumes[volume].before_resync = BeforeResync::Unasked;
+            let sentence = format!("{} handler {}, dropping connection", handler.name(), exit_words(exit));
+            return self.stand_alone(peer, &sentence);
+        }
+        self.peers[peer].volumes[volume].before_resync = BeforeResync::Passed;
+        self.log(LogLevel::Debug, format!("{} handler {}", handler.name(), exit_words(exit)));
+        match handler {
+            Handler::BeforeResyncTarget if self.view(volume, peer).conn == ConnectionState::WfBitMapT => {
+                self.answer_bitmap(volume, peer);
+            }
+            Handler::BeforeResyncTarget => self.begin_target(volume, peer),
+            _ => self.begin_source(volume, peer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_handler_has_a_name_of_its_own() {
+        for (handler, name) in Handler::NAMES {
+            assert_eq!((handler.name(), Handler::from_name(name)), (name, Some(handler)));
+        }
+        assert_eq!(Handler::from_name("quorum-lost"), None);
+    }
+}

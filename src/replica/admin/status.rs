@@ -1,0 +1,267 @@
+//! Builds a resource's status and monitoring data from its state.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::control::status::{
+    Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus, VolumeStatus,
+};
+use crate::control::vitals::{MAP_CELLS, Vitals, VolumeVitals};
+use crate::model::state::{ConnectionState, DiskState};
+use crate::model::time::Instant;
+use crate::model::units::{BLOCK_BYTES, BlockIndex};
+use crate::replica::Resource;
+use crate::replica::resync::{Resync, Side};
+use crate::replica::settings::Fencing;
+use crate::replica::verify;
+use crate::replica::verify::Verify;
+use crate::wire::packet::ReplicationProtocol;
+
+/// The KiB that one bitmap bit covers.
+const BLOCK_KIB: u64 = BLOCK_BYTES / 1024;
+/// The data socket backlog above which the link is reported as congested: one request of the largest size.
+const CONGESTED_BYTES: u64 = 1 << 20;
+/// A resync counts as stalled if its oldest progress mark (of eight, at least three seconds apart) is older than this.
+const STALLED_AFTER: Duration = Duration::from_secs(180);
+
+/// The fields of a volume whose changes are reported to the cluster. Cheap enough to read after every event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct VolumeCondition {
+    disk: DiskState,
+    connection: Option<ConnectionState>,
+    sectors: u64,
+    is_suspended: bool,
+    pub(crate) is_split_brain: bool,
+    /// When a verify of every block last ended.
+    pub(crate) verified: Option<Instant>,
+}
+
+impl Resource {
+    /// The condition of each volume.
+    pub(crate) fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
+        self.volumes.iter().enumerate().map(|(index, volume)| VolumeCondition {
+            disk: volume.disk_state,
+            connection: self.peers.first().map(|_| self.view(index, 0).conn),
+            sectors: volume.device_sectors,
+            is_suspended: self.suspended,
+            is_split_brain: self.split_brain(index).is_some(),
+            verified: self.peers.first().and_then(|peer| peer.volumes[index].verified),
+        })
+    }
+
+    /// The resource's complete status at `now`, for display and checks.
+    #[must_use]
+    pub fn status(&self, now: Instant) -> ResourceStatus {
+        ResourceStatus {
+            name: self.settings.name.clone(),
+            node_name: self.settings.node_name.clone(),
+            node_id: self.settings.node_id.number(),
+            role: self.role,
+            suspended: Suspended {
+                user: self.suspended,
+                no_data: self.suspended_no_data,
+                fencing: self.door.is_frozen(),
+            },
+            is_granted: self.door.is_managed(),
+            write_ordering: if self.volumes.iter().all(|volume| volume.settings.disk_flushes) {
+                "flush"
+            } else {
+                "drain"
+            }
+            .into(),
+            volumes: (0..self.volumes.len()).map(|volume| self.volume_status(volume)).collect(),
+            peers: (0..self.peers.len()).map(|peer| self.peer_status(peer, now)).collect(),
+        }
+    }
+
+    /// The monitoring data that `status` lacks. The caller fills in the traffic counters.
+    #[must_use]
+    pub fn vitals(&self, now: Instant) -> Vitals {
+        let of_volume = |volume: usize| VolumeVitals {
+            is_split_brain: self.split_brain(volume).is_some(),
+            verified_ago_s: self
+                .peers
+                .iter()
+                .find_map(|peer| peer.volumes[volume].verified)
+                .map(|at| now.since(at).as_secs()),
+            map: self.map(volume).unwrap_or_default(),
+        };
+        Vitals {
+            lacks_lease: self.door.is_lapsed(now) || self.door.is_over(),
+            has_fencing: self.peers.iter().all(|peer| peer.settings.fencing != Fencing::DontCare),
+            volumes: (0..self.volumes.len()).map(of_volume).collect(),
+            ..Vitals::default()
+        }
+    }
+
+    fn map(&self, volume: usize) -> Option<Vec<u8>> {
+        let disk = self.volumes[volume].disk.as_ref()?;
+        let slot = disk.slot(self.peers.first()?.settings.node_id.index());
+        let percent = |cell: u64| {
+            let [first, end] = [cell, cell + 1].map(|edge| BlockIndex(disk.bitmap.blocks() * edge / MAP_CELLS));
+            (disk.bitmap.count_range(slot, first, end) * 100).div_ceil((end.0 - first.0).max(1)) as u8
+        };
+        (disk.bitmap.count(slot) > 0).then(|| (0..MAP_CELLS).map(percent).collect())
+    }
+
+    fn volume_status(&self, volume: usize) -> VolumeStatus {
+        let state = &self.volumes[volume];
+        VolumeStatus {
+            number: state.settings.number.0,
+            minor: state.settings.minor,
+            device: state.settings.device_name.clone(),
+            disk: state.disk_state,
+            size_sectors: state.device_sectors,
+            read_kib: state.counters.sectors_read / 2,
+            written_kib: state.counters.sectors_written / 2,
+            al_writes: state.counters.activity_writes,
+            bm_writes: state.counters.bitmap_writes,
+            upper_pending: self.upper_pending(volume),
+            lower_pending: state.in_flight as u64,
+            blocked_upper: self.is_blocked(volume),
+            client: self.is_client(volume),
+            open: state.openers > 0,
+            nbd: Vec::new(),
+            backing_dev: state.settings.backing_device.clone().filter(|_| state.disk.is_some()),
+            reason: state.dropped_because.clone().filter(|_| state.disk_state <= DiskState::Failed),
+        }
+    }
+
+    /// True if the volume is intentionally diskless on this node.
+    pub(in crate::replica) fn is_client(&self, volume: usize) -> bool {
+        let state = &self.volumes[volume];
+        state.settings.backing_device.is_none() && state.disk_state == DiskState::Diskless
+    }
+
+    /// The number of application requests without a reply: blocked, reading, flushing or writing.
+    fn upper_pending(&self, volume: usize) -> u64 {
+        let state = &self.volumes[volume];
+        let writes = self.writes.iter().filter(|(_, write)| write.volume == volume && !write.completed);
+        let writing: BTreeSet<usize> = writes.map(|(_, write)| write.parent).collect();
+        (state.blocked.len() + self.reads_pending(volume) + state.flushes.len() + writing.len()) as u64
+    }
+
+    fn peer_status(&self, peer: usize, now: Instant) -> PeerStatus {
+        let state = &self.peers[peer];
+        let connection = (0..self.volumes.len()).map(|volume| self.view(volume, peer).conn).min().unwrap_or(state.conn);
+        let writes = self.writes.iter().filter(|(_, write)| write.epoch[peer].is_some());
+        let resync = (0..self.volumes.len())
+            .map(|volume| self.target_asked(volume, peer).1 + self.served(volume, peer).1)
+            .sum::<u64>();
+        let is_ahead = (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn == ConnectionState::Ahead);
+        PeerStatus {
+            name: state.settings.name.clone(),
+            node_id: state.settings.node_id.number(),
+            connection,
+            role: state.role,
+            protocol: Some(match state.settings.protocol {
+                ReplicationProtocol::A => 'A',
+                ReplicationProtocol::B => 'B',
+                ReplicationProtocol::C => 'C',
+            }),
+            congested: self.backlog(peer) > CONGESTED_BYTES || is_ahead,
+            ap_in_flight: writes.map(|(_, write)| write.range.sectors).sum(),
+            rs_in_flight: resync,
+            epochs: (state.log.len() + state.receive.open_epochs()) as u64,
+            reason: state.reason.clone(),
+            away_ms: state.last_seen.filter(|_| state.link().is_none()).map(|seen| now.since(seen).as_millis() as u64),
+            path: None,
+            volumes: (0..self.volumes.len()).map(|volume| self.peer_volume_status(volume, peer, now)).collect(),
+        }
+    }
+
+    /// The number of ranges and of sectors that this resync target has requested and not received.
+    fn target_asked(&self, volume: usize, peer: usize) -> (u64, u64) {
+        match self.peers[peer].volumes[volume].resync.as_ref().map(|resync| &resync.side) {
+            Some(Side::Target(target)) => {
+                let sent = target.asked.values().filter(|asked| asked.sent.is_some());
+                sent.fold((0, 0), |(ranges, sectors), asked| (ranges + 1, sectors + asked.range.sectors))
+            }
+            Some(Side::Source) | None => (0, 0),
+        }
+    }
+
+    fn peer_volume_status(&self, volume: usize, peer: usize, now: Instant) -> PeerVolumeStatus {
+        let view = self.view(volume, peer);
+        let state = &self.peers[peer].volumes[volume];
+        let resyncing = (self.target_asked(volume, peer).0, self.served(volume, peer).0);
+        let (comparing, digesting) = self.open_comparisons(volume, peer);
+        let answering = self.unserved(volume, peer) + self.unacknowledged_ranges(volume, peer) + digesting;
+        PeerVolumeStatus {
+            number: self.volumes[volume].settings.number.0,
+            replication: view.conn,
+            peer_disk: view.pdsk,
+            parting: if view.pdsk == DiskState::Outdated { Parting::PeerOutdated } else { state.parting },
+            resync_suspended: ResyncSuspended { user: view.user_isp, peer: view.peer_isp, dependency: view.aftr_isp },
+            received_kib: state.sectors_received / 2,
+            sent_kib: state.sectors_sent / 2,
+            out_of_sync_kib: self.bits_left(volume, peer) * BLOCK_KIB,
+            pending: state.pending_acks + self.remote_pieces(volume, peer) + resyncing.0 + resyncing.1 + comparing,
+            unacked: state.unacked + self.peer_reads(volume, peer) + answering,
+            sync: match (&state.resync, &state.verify) {
+                (_, Some(verify)) => Some(verify_status(now, verify)),
+                // A resync whose source has gone Ahead makes no progress, so none is shown.
+                (Some(_), None) if view.conn == ConnectionState::Behind => None,
+                (Some(resync), None) => Some(self.sync_status(volume, peer, now, resync)),
+                (None, None) => None,
+            },
+        }
+    }
+
+    fn sync_status(&self, volume: usize, peer: usize, now: Instant, resync: &Resync) -> SyncStatus {
+        let left = self.bits_left(volume, peer).min(resync.total);
+        let done = resync.total - left;
+        let (since, bits) = resync.marks.oldest();
+        let rate = if resync.is_held() || resync.marks.is_idle(now) {
+            0
+        } else {
+            rate_kib(bits.saturating_sub(left), now.since(since))
+        };
+        let (elapsed, held) = (now.since(resync.started), resync.held(now));
+        SyncStatus {
+            done_percent: if resync.total == 0 { 100.0 } else { done as f64 * 100.0 / resync.total as f64 },
+            total_kib: resync.total * BLOCK_KIB,
+            left_kib: left * BLOCK_KIB,
+            rate_kib_per_s: rate,
+            average_kib_per_s: rate_kib(done, elapsed.saturating_sub(held)),
+            want_kib_per_s: match &resync.side {
+                Side::Target(target) => Some(target.controller.want_kib_per_s()),
+                Side::Source => None,
+            },
+            seconds_left: (left * BLOCK_KIB).checked_div(rate),
+            stalled: !resync.is_held() && now.since(since) > STALLED_AFTER,
+            elapsed_ms: elapsed.as_millis() as u64,
+            paused_ms: held.as_millis() as u64,
+            failed_kib: resync.failed * BLOCK_KIB,
+            same_kib: resync.same * BLOCK_KIB,
+        }
+    }
+}
+
+fn verify_status(now: Instant, verify: &Verify) -> SyncStatus {
+    let (total, left, done) = (verify.total(), verify.left(), verify.total() - verify.left());
+    let (since, before) = verify.marks.oldest();
+    let rate = if verify.marks.is_idle(now) { 0 } else { rate_kib(before.saturating_sub(left), now.since(since)) };
+    let elapsed = now.since(verify.started);
+    SyncStatus {
+        done_percent: if total == 0 { 100.0 } else { done as f64 * 100.0 / total as f64 },
+        total_kib: total * BLOCK_KIB,
+        left_kib: left * BLOCK_KIB,
+        rate_kib_per_s: rate,
+        average_kib_per_s: rate_kib(done, elapsed),
+        want_kib_per_s: match &verify.side {
+            verify::Side::Source(source) => Some(source.controller.want_kib_per_s()),
+            verify::Side::Target(_) => None,
+        },
+        seconds_left: (left * BLOCK_KIB).checked_div(rate),
+        stalled: now.since(since) > STALLED_AFTER,
+        elapsed_ms: elapsed.as_millis() as u64,
+        paused_ms: 0,
+        failed_kib: verify.skipped * BLOCK_KIB,
+        same_kib: 0,
+    }
+}
+
+fn rate_kib(blocks: u64, time: Duration) -> u64 {
+    (u128::from(blocks) * u128::from(BLOCK_KIB) * 1000 / time.as_millis().max(1)) as u64
+}

@@ -1,0 +1,62 @@
+//! The hash functions of a connection: authentication, data integrity and checksum-based resync.
+//!
+//! [`PeerSettings`] can name only the algorithms of the public enums. The machine therefore works from [`Digests`], which
+//! is derived from the settings unless the owner supplies it.
+
+use crate::model::ids::CommandId;
+use crate::replica::Resource;
+use crate::replica::settings::PeerSettings;
+use crate::wire::auth::Hash;
+
+/// A hash function under its configured name. Peers compare the name, so `crc32c-intel` must be sent as written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NamedHash {
+    pub(crate) name: String,
+    pub(crate) hash: Hash,
+}
+
+impl NamedHash {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Some(Self { hash: Hash::from_name(name)?, name: name.to_owned() })
+    }
+
+    /// The name for the wire; empty without a hash.
+    pub(in crate::replica) fn wire_name(hash: Option<&Self>) -> String {
+        hash.map(|hash| hash.name.clone()).unwrap_or_default()
+    }
+}
+
+/// The hash functions of the connection to one peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Digests {
+    /// `cram-hmac-alg` and `shared-secret`.
+    pub(crate) authentication: Option<(Hash, Vec<u8>)>,
+    /// `data-integrity-alg`.
+    pub(crate) integrity: Option<NamedHash>,
+    /// `csums-alg`.
+    pub(crate) csums: Option<NamedHash>,
+}
+
+impl Digests {
+    pub(crate) fn of(settings: &PeerSettings) -> Self {
+        Self {
+            authentication: settings.authentication.clone().map(|(algorithm, secret)| (algorithm.into(), secret)),
+            integrity: settings.integrity.and_then(|algorithm| NamedHash::from_name(algorithm.name())),
+            csums: settings.csums.and_then(|algorithm| NamedHash::from_name(algorithm.name())),
+        }
+    }
+}
+
+impl Resource {
+    /// Replaces the digests that [`Resource::new`] derived from the settings, one for each peer.
+    pub(crate) fn set_digests(&mut self, digests: Vec<Digests>) {
+        for (peer, digests) in self.peers.iter_mut().zip(digests) {
+            peer.digests = digests;
+        }
+    }
+
+    /// Supplies the digests for the `Adjust` command with this id, which must follow.
+    pub(crate) fn stage_digests(&mut self, adjust: CommandId, digests: Vec<Digests>) {
+        self.commands.staged_digests.insert(adjust, digests);
+    }
+}

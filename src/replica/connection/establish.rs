@@ -1,0 +1,300 @@
+//! Establishes the two sockets of a connection: the data stream and the meta stream.
+//!
+//! Both nodes listen and both dial. The node that dialled data also dials meta. The node that accepted data waits
+//! briefly for meta and then dials it itself, as kernel DRBD expects after dialling data. When both dial data at once,
+//! the node with the lower address keeps its socket. The node that *accepted* meta gets the resolve-conflicts flag.
+//!
+//! ```text
+//! Idle ─ begin ─▶ dialling ─ dialled ─▶ data is ours ─ dial meta ─▶ both ─▶ Pair
+//!                    │ accepted, "initial data" ─▶ data is theirs ─ accepted meta, or dial it ─▶ both ─▶ Pair
+//!                    └ failed ─▶ wait connect-int (and accept meanwhile) ─▶ dialling
+//! ```
+//!
+//! Limits: at most [`STRANGERS_MAX`] accepted sockets may be unidentified, and each has 4 ping timeouts to name its
+//! stream.
+//!
+//! `handshake` takes over once both sockets exist.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::model::ids::SocketId;
+use crate::model::time::Instant;
+use crate::wire::framing::{PacketReader, Stream};
+use crate::wire::packet::Packet;
+
+/// Accepted sockets that may wait for identification: a peer needs two, one more for each of a few crossed attempts.
+const STRANGERS_MAX: usize = 8;
+/// How long the node that accepted data waits for the peer to dial meta before it dials meta itself.
+const META_PATIENCE: Duration = Duration::from_millis(150);
+
+/// The configured timeouts for establishing a connection.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Times {
+    pub(in crate::replica) connect_interval: Duration,
+    pub(in crate::replica) first_packet: Duration,
+}
+
+/// One socket of the connection being established.
+#[derive(Debug)]
+struct Half {
+    socket: SocketId,
+    reader: PacketReader,
+    accepted: bool,
+}
+
+/// The two established sockets of a connection, with their packet readers.
+#[derive(Debug)]
+pub(in crate::replica) struct Pair {
+    pub(in crate::replica) data: SocketId,
+    pub(in crate::replica) meta: SocketId,
+    pub(in crate::replica) data_reader: PacketReader,
+    pub(in crate::replica) meta_reader: PacketReader,
+    /// The peer dialled the data stream.
+    pub(in crate::replica) data_accepted: bool,
+    /// The resolve-conflicts flag: true if this node accepted meta. Ties are decided against this node.
+    pub(in crate::replica) resolve: bool,
+}
+
+/// A socket action that `Establish` asks its caller to perform.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Step {
+    Dial,
+    /// Send "initial data" or "initial meta".
+    Introduce(SocketId, Stream),
+    Close(SocketId),
+}
+
+#[derive(Debug)]
+struct Stranger {
+    socket: SocketId,
+    bytes: Vec<Bytes>,
+    deadline: Instant,
+}
+
+/// The state machine that establishes the two sockets to one peer.
+#[derive(Debug)]
+pub(in crate::replica) struct Establish {
+    times: Times,
+    address_is_lower: bool,
+    data: Option<Half>,
+    meta: Option<Half>,
+    strangers: Vec<Stranger>,
+    dialling: bool,
+    /// When to dial (again).
+    dial_at: Option<Instant>,
+    /// No dial before this time, because the peer has just closed a socket.
+    hold_off: Option<Instant>,
+    /// True if this node never dials, so the peer must open both streams.
+    only_accepts: bool,
+}
+
+impl Establish {
+    /// Starts establishing a connection, with the first dial after `pause`.
+    pub(in crate::replica) fn begin(now: Instant, pause: Duration, times: Times, address_is_lower: bool) -> Self {
+        Self {
+            times,
+            address_is_lower,
+            data: None,
+            meta: None,
+            strangers: Vec::new(),
+            dialling: false,
+            dial_at: Some(now + pause),
+            hold_off: None,
+            only_accepts: false,
+        }
+    }
+
+    /// Starts establishing a connection from accepted sockets only, without dialling.
+    pub(in crate::replica) fn begin_accepting(now: Instant, times: Times) -> Self {
+        Self { dial_at: None, only_accepts: true, ..Self::begin(now, Duration::ZERO, times, false) }
+    }
+
+    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+        let strangers = self.strangers.iter().map(|stranger| stranger.deadline).min();
+        // A dial in progress must finish before the next one is due.
+        let dial_at = self.dial_at.filter(|_| !self.dialling && !self.only_accepts);
+        [dial_at, strangers].into_iter().flatten().min()
+    }
+
+    pub(in crate::replica) fn on_timer(&mut self, now: Instant, steps: &mut Vec<Step>) {
+        if self.dial_at.is_some_and(|at| at <= now) && !self.dialling && !self.only_accepts {
+            self.dial(steps);
+        }
+        self.strangers.retain(|stranger| {
+            let keep = stranger.deadline > now;
+            if !keep {
+                steps.push(Step::Close(stranger.socket));
+            }
+            keep
+        });
+    }
+
+    fn dial(&mut self, steps: &mut Vec<Step>) {
+        self.dial_at = None;
+        self.dialling = true;
+        steps.push(Step::Dial);
+    }
+
+    pub(in crate::replica) fn on_dialled(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
+        self.dialling = false;
+        let half = |stream| Some(Half { socket, reader: PacketReader::new(stream), accepted: false });
+        if let Some(until) = self.hold_off.filter(|until| *until > now && self.data.is_none()) {
+            steps.push(Step::Close(socket));
+            self.dial_at = Some(until);
+        } else if self.data.is_none() {
+            self.data = half(Stream::Data);
+            steps.push(Step::Introduce(socket, Stream::Data));
+            self.dial(steps);
+        } else if self.meta.is_none() && (self.data_is_ours() || self.dial_at.is_none()) {
+            self.meta = half(Stream::Meta);
+            steps.push(Step::Introduce(socket, Stream::Meta));
+        } else {
+            steps.push(Step::Close(socket));
+            if self.meta.is_none() {
+                self.dial_at = Some(now + META_PATIENCE);
+            }
+        }
+    }
+
+    pub(in crate::replica) fn on_dial_failed(&mut self, now: Instant, jitter: u64) {
+        self.dialling = false;
+        // Vary the interval by up to a seventh, so that two nodes do not retry in lockstep.
+        let seventh = self.times.connect_interval.as_millis() as u64 / 7;
+        let wait = self.times.connect_interval.as_millis() as u64 - seventh + jitter % (2 * seventh + 1);
+        self.dial_at = Some(now + Duration::from_millis(wait));
+    }
+
+    pub(in crate::replica) fn on_accepted(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
+        if self.strangers.len() == STRANGERS_MAX {
+            steps.push(Step::Close(socket));
+            return;
+        }
+        let deadline = now + self.times.first_packet;
+        self.strangers.push(Stranger { socket, bytes: Vec::new(), deadline });
+    }
+
+    /// Buffers bytes received on a socket, and identifies an accepted socket by its first packet.
+    pub(in crate::replica) fn on_received(
+        &mut self,
+        now: Instant,
+        socket: SocketId,
+        bytes: Bytes,
+        steps: &mut Vec<Step>,
+    ) {
+        if let Some(half) = [&mut self.data, &mut self.meta].into_iter().flatten().find(|half| half.socket == socket) {
+            half.reader.push(bytes);
+            return;
+        }
+        let Some(index) = self.strangers.iter().position(|stranger| stranger.socket == socket) else { return };
+        self.strangers[index].bytes.push(bytes);
+        match identify(&self.strangers[index].bytes) {
+            Identity::Unknown => {}
+            Identity::Wrong => {
+                self.strangers.remove(index);
+                steps.push(Step::Close(socket));
+            }
+            Identity::Stream(reader, stream) => {
+                self.strangers.remove(index);
+                self.introduce(now, Half { socket, reader: *reader, accepted: true }, stream, steps);
+            }
+        }
+    }
+
+    fn introduce(&mut self, now: Instant, half: Half, stream: Stream, steps: &mut Vec<Step>) {
+        let ours_wins = self.address_is_lower;
+        let place = match stream {
+            Stream::Data => &mut self.data,
+            Stream::Meta => &mut self.meta,
+        };
+        if let Some(old) = place.take() {
+            // Crossed attempts. A newly accepted socket replaces an older accepted one; against a dialled one, the
+            // lower address wins.
+            if !old.accepted && ours_wins {
+                steps.push(Step::Close(half.socket));
+                *place = Some(old);
+                return;
+            }
+            steps.push(Step::Close(old.socket));
+        }
+        *place = Some(half);
+        if stream == Stream::Data && self.meta.as_ref().is_some_and(|meta| !meta.accepted) {
+            // The dialled meta socket belonged to the dialled data socket.
+            let meta = self.meta.take().expect("just seen");
+            steps.push(Step::Close(meta.socket));
+        }
+        if self.meta.is_none() {
+            self.dial_at = Some(now + META_PATIENCE);
+        }
+    }
+
+    /// Handles a closed socket. Returns true if it belonged to this connection attempt.
+    pub(in crate::replica) fn on_closed(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) -> bool {
+        let strangers = self.strangers.len();
+        self.strangers.retain(|stranger| stranger.socket != socket);
+        let is = |half: &Option<Half>| half.as_ref().is_some_and(|half| half.socket == socket);
+        if is(&self.data) || is(&self.meta) {
+            for half in [self.data.take(), self.meta.take()].into_iter().flatten() {
+                if half.socket != socket {
+                    steps.push(Step::Close(half.socket));
+                }
+            }
+            let until = now + Duration::from_millis(100) + META_PATIENCE;
+            self.hold_off = Some(until);
+            if !self.dialling {
+                self.dial_at = Some(until);
+            }
+            return true;
+        }
+        strangers != self.strangers.len()
+    }
+
+    fn data_is_ours(&self) -> bool {
+        self.data.as_ref().is_some_and(|data| !data.accepted)
+    }
+
+    /// True once both sockets exist.
+    pub(in crate::replica) fn is_complete(&self) -> bool {
+        self.data.is_some() && self.meta.is_some()
+    }
+
+    /// Returns the completed socket pair and closes all unused sockets.
+    pub(in crate::replica) fn finish(mut self, steps: &mut Vec<Step>) -> Pair {
+        let data = self.data.take().expect("asked when complete");
+        let meta = self.meta.take().expect("asked when complete");
+        steps.extend(self.strangers.iter().map(|stranger| Step::Close(stranger.socket)));
+        Pair {
+            data: data.socket,
+            meta: meta.socket,
+            data_reader: data.reader,
+            meta_reader: meta.reader,
+            data_accepted: data.accepted,
+            resolve: meta.accepted,
+        }
+    }
+
+    /// Closes all sockets of this connection attempt.
+    pub(in crate::replica) fn abandon(self, steps: &mut Vec<Step>) {
+        let halves = [self.data, self.meta].into_iter().flatten().map(|half| half.socket);
+        steps.extend(halves.chain(self.strangers.into_iter().map(|stranger| stranger.socket)).map(Step::Close));
+    }
+}
+
+enum Identity {
+    Unknown,
+    Wrong,
+    Stream(Box<PacketReader>, Stream),
+}
+
+/// Identifies an accepted socket's stream from its first packet. The returned reader continues with that stream.
+fn identify(bytes: &[Bytes]) -> Identity {
+    let mut reader = PacketReader::new(Stream::Data);
+    bytes.iter().for_each(|bytes| reader.push(bytes.clone()));
+    match reader.next() {
+        Ok(None) => Identity::Unknown,
+        Ok(Some((_, Packet::InitialData))) => Identity::Stream(Box::new(reader), Stream::Data),
+        Ok(Some((_, Packet::InitialMeta))) => Identity::Stream(Box::new(reader), Stream::Meta),
+        Ok(Some(_)) | Err(_) => Identity::Wrong,
+    }
+}

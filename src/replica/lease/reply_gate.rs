@@ -1,0 +1,137 @@
+//! The reply gate (`Door`), which every acknowledgement to a client passes.
+//!
+//! Without a cluster manager, DRBD's rules decide which node may write. The gate closes while a Primary with
+//! `resource-and-stonith` does not know the state of its lost peer (`fencing`). Under a manager, a reply needs a grant
+//! and a lease that is unexpired on this node's clock. In both cases, losing a replica takes the same steps: freeze
+//! replies, ask for permission, make the new generation durable, reply.
+
+use crate::model::mutants::Mutant;
+use crate::model::time::Instant;
+
+/// The cluster manager's permission for this node to serve the resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The epoch of the first grant in this process's unbroken run of grants. No other node has written since.
+    pub tenure: u64,
+    /// The end of the lease. Nothing is acknowledged from this instant on, unless the lease is renewed.
+    pub lease_end: Instant,
+    /// True if the local replica is in the in-sync set. A failed local disk is not.
+    pub counts_own: bool,
+    /// The peers in the in-sync set, one bit per peer index. Every acknowledged write must be on them.
+    pub counted_peers: u32,
+}
+
+impl Grant {
+    pub(in crate::replica) const fn counts(self, peer: usize) -> bool {
+        self.counted_peers >> peer & 1 == 1
+    }
+}
+
+/// The reply gate: decides whether this node may acknowledge requests, and until when.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::replica) struct Door {
+    /// True under a cluster manager, where no reply is sent without a grant.
+    is_managed: bool,
+    grant: Option<Grant>,
+    /// True if replies are held until a lost peer is known not to be in use, regardless of the in-sync set.
+    frozen: bool,
+    /// True if the tenure has ended. Remaining requests get errors, which may always be sent.
+    is_over: bool,
+}
+
+impl Door {
+    pub(in crate::replica) fn new(is_managed: bool) -> Self {
+        Self { is_managed, ..Self::default() }
+    }
+
+    /// True if a reply may be sent at `now`, which must have been read after the completions were reaped.
+    pub(in crate::replica) fn is_open(self, now: Instant) -> bool {
+        self.is_over || (!self.frozen && !self.is_lapsed(now))
+    }
+
+    /// True if the lease has expired or not begun. A renewal resumes everything that waits.
+    pub(in crate::replica) fn is_lapsed(self, now: Instant) -> bool {
+        let has_ended = |grant: Grant| {
+            grant.lease_end <= now && !(Mutant::LoneReplicaIgnoresLease.active() && grant.counted_peers == 0)
+        };
+        self.is_managed && !self.is_over && self.grant.is_none_or(has_ended)
+    }
+
+    /// True if a cluster manager, rather than DRBD's rules, decides which node may write.
+    pub(in crate::replica) fn is_managed(self) -> bool {
+        self.is_managed
+    }
+
+    /// True if the gate is closed until the peer is fenced.
+    pub(in crate::replica) fn is_frozen(self) -> bool {
+        self.frozen
+    }
+
+    /// True if the tenure has ended, so no request succeeds any more.
+    pub(in crate::replica) fn is_over(self) -> bool {
+        self.is_over
+    }
+
+    /// Closes the gate until the peer is fenced, or reopens it.
+    pub(in crate::replica) fn freeze(&mut self, frozen: bool) {
+        self.frozen = frozen;
+    }
+
+    /// True if this peer must have every acknowledged write. Under a manager but without a grant, that is assumed.
+    pub(in crate::replica) fn counts(self, peer: usize) -> bool {
+        self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts(peer))
+    }
+
+    /// Like `counts`, for the local replica.
+    pub(in crate::replica) fn counts_own(self) -> bool {
+        self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts_own)
+    }
+
+    pub(in crate::replica) fn tenure(self) -> Option<u64> {
+        self.grant.map(|grant| grant.tenure)
+    }
+
+    /// Stores the cluster manager's current grant.
+    pub(in crate::replica) fn grant(&mut self, grant: Option<Grant>) {
+        self.grant = grant;
+    }
+
+    /// Ends the tenure, which drops the grant and any freeze. `false` allows the next tenure.
+    pub(in crate::replica) fn set_over(&mut self, is_over: bool) {
+        self.is_over = is_over;
+        if is_over {
+            (self.grant, self.frozen) = (None, false);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EARLY: Instant = Instant::from_nanos(5);
+    const LATE: Instant = Instant::from_nanos(10);
+
+    #[test]
+    fn unmanaged_reply_gate_closes_only_for_fencing() {
+        let mut door = Door::new(false);
+        assert!(door.is_open(LATE) && !door.is_lapsed(LATE));
+        door.freeze(true);
+        assert!(!door.is_open(LATE));
+    }
+
+    #[test]
+    fn managed_reply_gate_is_open_only_during_the_lease() {
+        let mut door = Door::new(true);
+        assert!(!door.is_open(EARLY));
+        door.grant(Some(Grant { tenure: 1, lease_end: LATE, counts_own: true, counted_peers: 1 }));
+        assert!(door.counts(0) && !door.counts(1) && door.counts_own());
+        assert!(door.is_open(EARLY) && !door.is_open(LATE), "its end is not in it");
+        door.freeze(true);
+        assert!(!door.is_open(EARLY));
+        door.set_over(true);
+        assert!(door.is_open(LATE) && !door.is_frozen(), "errors leave");
+        door.set_over(false);
+        assert!(!door.is_open(EARLY), "the grant went with the tenure");
+    }
+}

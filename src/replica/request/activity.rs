@@ -1,0 +1,70 @@
+//! Connects writes to the activity log: a write requests its extents and resumes once they are hot.
+//!
+//! A token identifies each waiting write. It is an application write, or a write from a diskless peer.
+
+use crate::activity_log::Begin;
+use crate::model::mutants::Mutant;
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+
+const PEER_WRITE: u64 = 1 << 63;
+
+/// The token of an application's write.
+pub(in crate::replica) const fn token_of_write(write: usize) -> u64 {
+    write as u64
+}
+
+/// The token of a peer's write.
+pub(in crate::replica) const fn token_of_peer_write(write: usize) -> u64 {
+    write as u64 | PEER_WRITE
+}
+
+impl Resource {
+    /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `run_admitted`.
+    pub(in crate::replica) fn begin_activity(&mut self, volume: usize, token: u64, range: SectorRange) -> bool {
+        let (first, last) = range.extents();
+        let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
+        if Mutant::WriteWithoutActivityRecord.active() {
+            disk.log.set_mode(crate::activity_log::Mode::Disabled);
+        }
+        disk.log.begin(token, first, last) == Begin::Hot
+    }
+
+    /// Releases one pin on each activity log extent of the range.
+    pub(in crate::replica) fn end_activity(&mut self, volume: usize, incarnation: u64, range: SectorRange) {
+        let (first, last) = range.extents();
+        if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| disk.incarnation == incarnation) {
+            disk.log.complete(first, last);
+        }
+    }
+
+    /// Resumes the `admitted` writes after an activity log record is durable. Their extents are now hot and pinned.
+    pub(in crate::replica) fn run_admitted(&mut self, volume: usize, admitted: &[u64]) {
+        let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
+        for token in admitted {
+            let key = (token & !PEER_WRITE) as usize;
+            if token & PEER_WRITE == 0 {
+                self.writes[key].pin = incarnation;
+                self.submit_write(key);
+            } else {
+                self.peer_writes[key].pin = incarnation;
+                self.start_peer_write(key);
+            }
+        }
+    }
+
+    /// Handles writes that waited for the activity log of a disk that is gone. Application writes continue without it;
+    /// peer writes fail.
+    pub(in crate::replica) fn abandon_activity(&mut self, volume: usize) {
+        let waiting: Vec<usize> = self
+            .writes
+            .iter()
+            .filter(|(_, write)| write.volume == volume && write.waiting_for_log)
+            .map(|(key, _)| key)
+            .collect();
+        for write in waiting {
+            self.submit_write(write);
+        }
+        self.fail_waiting_peer_writes(volume);
+    }
+}

@@ -1,0 +1,441 @@
+//! Resolves concurrent writes to the same sectors by two Primaries.
+//!
+//! Each node has written and sent its own write when it receives the other's. Both must end with the same data. The
+//! node with DRBD's resolve-conflicts flag decides, and the other waits for the decision.
+//!
+//! ```text
+//! the deciding node                                    the other node
+//! local in flight, peer's arrives:                     local in flight, peer's arrives and waits for it
+//!   local covers it ─ local durable ─▶ Superseded ───▶ local completes ─▶ peer's is written
+//!   else            ─ local written ─▶ RetryWrite ───▶ local is requeued ─▶ peer's is written ─▶ local is retried
+//! ```
+//!
+//! Both sides remove a write rejected this way from its epoch. The receiver keeps the epoch open until its own write is
+//! acknowledged, because kernel DRBD counts a write until it has finished there. No epoch confirmation will therefore
+//! tell a flush on the other node that a superseded write is durable, so the covering write is flushed before
+//! Superseded is sent.
+//!
+//! If the connection ends before the decision arrives, the other node acts as if it had received RetryWrite.
+//!
+//! The deciding node must know which acknowledgements the peer had received when it sent a write. Writes and
+//! acknowledgements share one sequence across two streams, and a write is processed only after all lower numbers have
+//! arrived ([`Resource::take_in_turn`]).
+//!
+//! **There is no deadlock.** A peer write waits only for earlier work: peer writes and their epochs, resync reads and
+//! writes, and local writes *that have been submitted*. All other local writes let it pass
+//! ([`Resource::pass_local_writes`]).
+//!
+//! - On the deciding node, a submitted but unacknowledged local write blocks no peer write. The peer write is rejected
+//!   at once, and
+//!   the peer is notified when the local write completes on disk. So a peer write waits only for local disks.
+//! - On the other node, a submitted local write waits until the deciding node rejects or writes it. Both finish, by the
+//!   previous
+//!   point, so peer writes finish here too.
+//! - A resync adds no cycle. The target submits no write to sectors that it has requested, and requests none that it is
+//!   writing, so
+//!   its writes never wait for a read on the source. Resync data waits for earlier peer writes, and those never wait
+//!   for a local
+//!   write that waits for the resync data. Letting peer writes pass breaks that cycle.
+//! - A local write that waits for sectors pins no activity log extent, unless it is a retry. A retry waits for peer
+//!   writes that need
+//!   no extent.
+//!
+//! `promotion` decides which node may be Primary, and `generation` handles two Primaries that were disconnected.
+
+use super::completion::Frozen;
+use super::conflicts::Kind;
+use super::{Local, Net, Write};
+use crate::model::ids::VolumeNumber;
+use crate::model::state::Role;
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+use crate::replica::action::{Area, DiskOperation};
+use crate::replica::connection::link::Phase;
+use crate::replica::disk::error::Attempt;
+use crate::replica::event::DiskError;
+use crate::replica::volume::{Owner, Pending};
+use crate::wire::framing::Stream;
+use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
+
+/// The progress of a peer write that conflicts with a local write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Contest {
+    /// The local write has not completed on disk yet.
+    Undecided,
+    /// The local write covers the peer write and is being flushed. `is_over` is true if the local write has completed
+    /// meanwhile.
+    Flushing { is_over: bool },
+    /// Superseded or RetryWrite has been sent to the peer.
+    Told,
+}
+
+/// The first protocol version that supports RetryWrite.
+const VERSION_MIN: u32 = 100;
+
+impl Resource {
+    /// Whether this node and that peer may be Primary at once.
+    pub(in crate::replica) fn allows_two_primaries(&self, peer: usize) -> bool {
+        let settings = &self.peers[peer].settings;
+        let is_new_enough = self.peers[peer].link().is_none_or(|link| {
+            let is_agreed = matches!(link.phase, Phase::Up);
+            !is_agreed || link.version >= VERSION_MIN
+        });
+        let is_allowed = settings.allow_two_primaries && !self.door.is_managed();
+        is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
+    }
+
+    /// True if dual-Primary mode lets this node write without waiting for the peer's writes to finish.
+    pub(in crate::replica) fn may_write_beside(&self, peer: usize) -> bool {
+        let is_there = self.peers[peer].link().is_some() && self.peers[peer].role == Role::Primary;
+        is_there && self.allows_two_primaries(peer)
+    }
+
+    /// The most writes in one epoch. Kernel DRBD never confirms an epoch in which it rejected a write, so each write
+    /// that may be rejected gets its own.
+    pub(in crate::replica) fn epoch_writes_max(&self, peer: usize) -> usize {
+        let may_be_refused = self.may_write_beside(peer) && !self.decides(peer);
+        if may_be_refused { 1 } else { self.peers[peer].settings.epoch_writes_max as usize }
+    }
+
+    fn decides(&self, peer: usize) -> bool {
+        self.allows_two_primaries(peer) && self.peers[peer].link().is_some_and(|link| link.resolve)
+    }
+
+    /// Processes a data stream packet in sequence. On the deciding node, a write waits until the peer's earlier packets
+    /// on the meta stream have arrived.
+    pub(in crate::replica) fn take_in_turn(&mut self, peer: usize, number: VolumeNumber, packet: Packet) {
+        let sequence = match &packet {
+            Packet::Data(data) => Some(data.sequence),
+            Packet::Trim(trim) | Packet::Zeroes(trim) => Some(trim.sequence),
+            Packet::WriteSame(pattern) => Some(pattern.range.sequence),
+            _ => None,
+        };
+        let volume = self.volumes.iter().position(|volume| volume.settings.number == number);
+        if let (Some(sequence), Some(volume)) = (sequence, volume) {
+            let is_early = is_after(sequence.wrapping_sub(1), self.peers[peer].volumes[volume].peer_sequence);
+            if is_early && self.decides(peer) {
+                let now = self.now;
+                if let Some(link) = self.peers[peer].link_mut() {
+                    link.early = Some((now, number, packet));
+                }
+                return self.regulate(peer);
+            }
+            self.note_sequence(volume, peer, sequence);
+        }
+        self.on_packet(peer, Stream::Data, number, packet);
+    }
+
+    /// Records the highest sequence number received from the peer.
+    pub(in crate::replica) fn note_sequence(&mut self, volume: usize, peer: usize, sequence: u32) {
+        let known = &mut self.peers[peer].volumes[volume].peer_sequence;
+        if is_after(sequence, *known) {
+            *known = sequence;
+        }
+    }
+
+    /// Retries the write held back by `take_in_turn`, after a packet arrived on the meta stream.
+    pub(in crate::replica) fn resume_early(&mut self, peer: usize) {
+        let Some((since, number, packet)) = self.peers[peer].link_mut().and_then(|link| link.early.take()) else {
+            return;
+        };
+        self.take_in_turn(peer, number, packet);
+        match self.peers[peer].link_mut().and_then(|link| link.early.as_mut()) {
+            Some(early) => early.0 = since,
+            None => {
+                self.regulate(peer);
+                self.read_packets(peer, Stream::Data);
+            }
+        }
+    }
+
+    /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
+    /// node.
+    pub(in crate::replica) fn rival(&self, volume: usize, peer: usize, range: SectorRange) -> Option<usize> {
+        let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
+        own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None })
+            .find(|write| matches!(self.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.decides(peer))
+    }
+
+    /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
+    /// acknowledges the local write, which may depend on a packet that this node has not read yet.
+    pub(in crate::replica) fn is_contested(&self, peer: usize) -> bool {
+        self.role == Role::Primary
+            && self.peer_writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
+    }
+
+    /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
+    pub(in crate::replica) fn contest(&mut self, write: usize, own: usize) {
+        let state = &mut self.peer_writes[write];
+        state.contest = Some(Contest::Undecided);
+        let (peer, epoch) = (state.peer, state.epoch);
+        self.peers[peer].receive.will_not_start(epoch, write);
+        self.drop_content(write);
+        self.writes[own].contenders.push(write);
+        if self.writes[own].local != Local::Running {
+            self.judge_conflict(write, own);
+        }
+    }
+
+    /// Decides the peer writes that conflict with `own`, after `own` has completed on the local disk.
+    pub(in crate::replica) fn judge_contenders(&mut self, own: usize) {
+        for write in self.writes[own].contenders.clone() {
+            self.judge_conflict(write, own);
+        }
+    }
+
+    fn judge_conflict(&mut self, write: usize, own: usize) {
+        let rival = &self.writes[own];
+        let theirs = &self.peer_writes[write];
+        let (volume, range) = (theirs.volume, theirs.range);
+        let is_covered = rival.range.contains(range);
+        if rival.local != Local::Done || !self.volumes[volume].has_disk() {
+            self.fail_contender(write);
+        } else if !is_covered {
+            self.tell_contender(write, Packet::RetryWrite);
+        } else if self.volumes[volume].flushes_data() {
+            self.peer_writes[write].contest = Some(Contest::Flushing { is_over: false });
+            self.disk_operation(volume, Pending::ContestFlush(write), DiskOperation::Flush { area: Area::Data });
+        } else {
+            self.tell_contender(write, Packet::Superseded);
+        }
+    }
+
+    /// Fails a conflicting peer write because the local write failed. That write covers nothing, and nothing else will
+    /// be written.
+    fn fail_contender(&mut self, write: usize) {
+        self.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
+        let range = self.peer_writes[write].range;
+        let (offset, bytes) = (range.start.byte(), range.bytes());
+        let reason = "the write that was to come first has failed".into();
+        self.finish_peer_write(write, Err(DiskError { operation: "write", offset, bytes, reason }));
+    }
+
+    fn tell_contender(&mut self, write: usize, word: fn(BlockAck) -> Packet) {
+        let state = &mut self.peer_writes[write];
+        state.contest = Some(Contest::Told);
+        let (volume, peer, range, block_id) = (state.volume, state.peer, state.range, state.block_id);
+        let ack = self.block_ack(volume, peer, range, block_id);
+        self.send(peer, Stream::Meta, volume, &word(ack));
+        let at = &mut self.peers[peer].volumes[volume];
+        at.unacked = at.unacked.saturating_sub(1);
+    }
+
+    /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
+    pub(in crate::replica) fn on_contest_flushed(&mut self, write: usize, result: Result<(), DiskError>) {
+        let state = &self.peer_writes[write];
+        let (volume, is_over) = (state.volume, state.contest == Some(Contest::Flushing { is_over: true }));
+        let is_wanted = !state.orphaned;
+        let failed = result.is_err();
+        if let Err(error) = result {
+            self.on_data_error(volume, &error, Attempt::Flush);
+        }
+        match (is_wanted, failed) {
+            (true, true) => self.fail_contender(write),
+            (true, false) => {
+                self.tell_contender(write, Packet::Superseded);
+                if is_over {
+                    self.withdraw_peer_write(write);
+                }
+            }
+            (false, _) => self.withdraw_peer_write(write),
+        }
+    }
+
+    /// Drops the peer writes that conflicted with `own` once `own` is acknowledged: the peer has finished them by then.
+    pub(in crate::replica) fn dismiss_contenders(&mut self, own: usize) {
+        for write in std::mem::take(&mut self.writes[own].contenders) {
+            self.end_contest(write);
+        }
+    }
+
+    fn end_contest(&mut self, write: usize) {
+        match &mut self.peer_writes[write].contest {
+            Some(Contest::Flushing { is_over }) => *is_over = true,
+            _ => self.withdraw_peer_write(write),
+        }
+    }
+
+    fn withdraw_peer_write(&mut self, write: usize) {
+        let state = self.peer_writes.remove(write);
+        let mut steps = Vec::new();
+        self.peers[state.peer].receive.withdraw(state.epoch, &mut steps);
+        self.perform_epoch_steps(state.peer, steps);
+    }
+
+    /// Drops a lost peer's conflicting writes, since no decision can be sent any more.
+    pub(in crate::replica) fn forget_contenders(&mut self, peer: usize) {
+        let writes = self.peer_writes.iter().filter(|(_, write)| write.contest.is_some() && write.peer == peer);
+        for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
+            self.end_contest(write);
+        }
+    }
+
+    /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
+    pub(in crate::replica) fn pass_local_writes(&mut self, write: usize) {
+        let (volume, peer, range) = {
+            let state = &self.peer_writes[write];
+            (state.volume, state.peer, state.range)
+        };
+        let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite);
+        let own: Vec<usize> =
+            own.into_iter().filter_map(|it| if let Owner::Write(own) = it { Some(own) } else { None }).collect();
+        let needs_log = self.peer_writes[write].for_diskless;
+        let waiting = own.iter().copied().filter(|own| self.writes[*own].local == Local::Waiting);
+        let waiting: Vec<usize> = waiting.collect();
+        self.go_behind(volume, &waiting);
+        for own in own {
+            if self.writes[own].net[peer] == Net::Retry && self.writes[own].local != Local::Running {
+                self.restart_behind(own);
+            }
+        }
+        if needs_log {
+            self.unpin_waiting(volume, range);
+        }
+    }
+
+    fn go_behind(&mut self, volume: usize, writes: &[usize]) {
+        let list: Vec<_> = writes
+            .iter()
+            .map(|&write| {
+                let state = &self.writes[write];
+                let held = state.held.expect("a write that is not completed holds its interval");
+                (held, state.range, Kind::LocalWrite, Owner::Write(write))
+            })
+            .collect();
+        if list.is_empty() {
+            return;
+        }
+        let mut ready = Vec::new();
+        let held = self.volumes[volume].conflicts.defer(&list, &mut ready);
+        for (write, held) in writes.iter().zip(held) {
+            self.writes[*write].held = Some(held);
+            self.volumes[volume].conflicts.note_wait(held, self.now);
+        }
+        self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
+    }
+
+    /// Unpins the extents of waiting local writes, because a peer write ahead of them needs an activity log slot. The
+    /// peer is diskless, so the range is out of sync in any case.
+    fn unpin_waiting(&mut self, volume: usize, range: SectorRange) {
+        for owner in self.volumes[volume].conflicts.holders(range, Kind::LocalWrite) {
+            if let Owner::Write(own) = owner
+                && self.writes[own].local == Local::Waiting
+                && self.writes[own].pin.is_some()
+            {
+                let range = self.writes[own].range;
+                self.mark_out_of_sync(volume, range);
+                self.unpin(own);
+            }
+        }
+    }
+
+    /// Handles Superseded: the peer's write covers the local one, which counts as written there and then overwritten.
+    pub(in crate::replica) fn on_superseded(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
+        if let Some(write) = self.acknowledged_write(volume, peer, ack) {
+            self.withdraw_write(write, peer);
+            self.on_net(write, peer, Net::Written);
+            self.retire(write);
+            self.settle_flushes();
+        }
+    }
+
+    /// Handles RetryWrite: the peer's write goes first. It is in flight, or has arrived and waits for the local one.
+    pub(in crate::replica) fn on_retry(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
+        if let Some(write) = self.acknowledged_write(volume, peer, ack) {
+            self.withdraw_write(write, peer);
+            self.on_net(write, peer, Net::Retry);
+            self.do_anew(write);
+            self.settle_flushes();
+        }
+    }
+
+    fn withdraw_write(&mut self, write: usize, peer: usize) {
+        let epoch = self.leave_epoch(write, peer);
+        if let Some(barrier) = epoch.and_then(|epoch| self.peers[peer].log.withdraw(epoch, write)) {
+            self.send_connection(peer, Stream::Data, &Packet::Barrier(barrier));
+        }
+    }
+
+    /// Restarts a write that got RetryWrite, once its local I/O is done and the conflicting peer write has arrived.
+    /// Returns true if a new write has replaced it.
+    pub(in crate::replica) fn do_anew(&mut self, write: usize) -> bool {
+        let state = &self.writes[write];
+        let is_sent_back = state.net.contains(&Net::Retry) && state.local != Local::Running;
+        let theirs = |volume: usize, range| self.volumes[volume].conflicts.holders(range, Kind::PeerWrite);
+        if !is_sent_back || theirs(state.volume, state.range).is_empty() {
+            return false;
+        }
+        self.restart_behind(write);
+        true
+    }
+
+    /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
+    /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
+    /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
+    pub(in crate::replica) fn is_in_the_way(&self, write: usize) -> bool {
+        let state = &self.writes[write];
+        let is_gone = |peer: usize| {
+            self.peers[peer].link().is_none() && state.epoch[peer].is_none() && self.allows_two_primaries(peer)
+        };
+        (0..self.peers.len()).any(is_gone)
+            && !self.volumes[state.volume].conflicts.holders(state.range, Kind::PeerWrite).is_empty()
+    }
+
+    /// After a disconnect, requeues frozen writes behind the received peer writes that they block.
+    pub(in crate::replica) fn make_way(&mut self) {
+        let frozen = self.writes.iter().filter(|(_, write)| write.frozen && !write.completed);
+        for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
+            if self.is_in_the_way(write) {
+                self.restart_behind(write);
+            }
+        }
+    }
+
+    /// Replaces a write with a copy queued behind all waiting I/O. Its extents stay pinned, because the disks differ
+    /// until it is redone.
+    pub(in crate::replica) fn restart_behind(&mut self, old: usize) {
+        let state = &mut self.writes[old];
+        let (volume, range) = (state.volume, state.range);
+        let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
+        again.pin = state.pin.take();
+        let held = state.held.take().expect("a write that is not completed holds its interval");
+        state.completed = true;
+        self.volumes[volume].writes_running -= 1;
+        self.volumes[volume].frozen.retain(|frozen| *frozen != Frozen::Write(old));
+        let new = self.writes.insert(again);
+        self.hand_over_late_reads(old, new);
+        self.release_interval(volume, held);
+        let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(new));
+        self.writes[new].held = Some(held);
+        self.retire(old);
+        if now {
+            self.admit_write(new);
+        }
+    }
+
+    /// After a disconnect, stops writes that got RetryWrite from waiting for a peer write that never arrived.
+    pub(in crate::replica) fn give_up_retries(&mut self, peer: usize) {
+        let writes = self.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
+        for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.on_net(write, peer, Net::Lost);
+            self.retire(write);
+        }
+    }
+}
+
+/// True if sequence number `number` is later than `other`, allowing for wraparound.
+const fn is_after(number: u32, other: u32) -> bool {
+    (number.wrapping_sub(other) as i32) > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sequence_number_comparison_handles_wraparound() {
+        assert!(is_after(1, 0) && !is_after(0, 0) && !is_after(0, 1));
+        assert!(is_after(3, u32::MAX - 3) && !is_after(u32::MAX - 3, 3));
+    }
+}

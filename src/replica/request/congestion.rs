@@ -1,0 +1,183 @@
+//! Congestion handling (`on-congestion`, protocol A): when the link is slower than the writes, the source goes Ahead
+//! and the peer Behind.
+//!
+//! ```text
+//! source: a write finds too much in flight ─ epoch closed, P_STATE ─▶ Ahead: writes are marked and announced, not sent
+//!           ─ all confirmed, no resync reads left, one second passes ─▶ id durable ─ P_SYNC_UUID ─▶ SyncSource
+//! target: P_STATE ─▶ Behind: its disk is Outdated, it collects the bits ─ P_SYNC_UUID ─▶ Inconsistent + id durable ─▶ SyncTarget
+//! ```
+//!
+//! No bitmaps are exchanged, so the target must mark every block that the source marks. While the target's
+//! acknowledgement of a cleared bit is in flight, the source's bit may hide a new write to that block. Served ranges
+//! therefore stay locked until they are confirmed, and a confirmed mirrored write is announced again instead of
+//! clearing bits.
+//!
+//! For the data, going Ahead equals losing the peer: a new generation is durable before the first reply to a write that
+//! the peer lacks (`generations`).
+//!
+//! `state` and `request` decide which writes are sent. `resync_source` and `resync_target` run the resync that follows.
+
+use std::time::Duration;
+
+use crate::model::state::{ConnectionState, DiskState};
+use crate::model::time::Instant;
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::resync::Resync;
+use crate::replica::settings::OnCongestion;
+use crate::replica::state::View;
+use crate::wire::framing::Stream;
+use crate::wire::packet::{BlockId, Packet};
+
+/// The first protocol version with the Ahead and Behind states.
+const VERSION_MIN: u32 = 96;
+/// The first protocol version that can cancel a resync request.
+const VERSION_OF_CANCEL: u32 = 97;
+/// The pause between the last confirmation and the resync, which lets the link drain.
+const BREATH: Duration = Duration::from_secs(1);
+
+/// The progress of an Ahead source towards starting the resync.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::replica) enum CatchUp {
+    /// Some writes are not confirmed yet.
+    #[default]
+    Draining,
+    /// All writes are confirmed; the resync starts at this time.
+    At(Instant),
+    /// The resync's UUID is being made durable.
+    Begun,
+}
+
+impl Resource {
+    /// Applies `on-congestion` before a write is sent: goes Ahead or disconnects if too much is in flight.
+    pub(in crate::replica) fn relieve_congestion(&mut self, volume: usize, peer: usize) {
+        let policy = self.peers[peer].settings.congestion.policy;
+        if policy == OnCongestion::Block || !self.may_pull_ahead(volume, peer) || !self.is_congested(volume, peer) {
+            return;
+        }
+        match policy {
+            OnCongestion::Block => {}
+            OnCongestion::PullAhead => self.pull_ahead(volume, peer),
+            OnCongestion::Disconnect => {
+                let sentence = "the link cannot keep up with the writes (on-congestion disconnect)";
+                self.stand_alone(peer, sentence);
+            }
+        }
+    }
+
+    fn may_pull_ahead(&self, volume: usize, peer: usize) -> bool {
+        use ConnectionState as C;
+        let view = self.view(volume, peer);
+        let stable = matches!(view.conn, C::Connected | C::SyncSource | C::PausedSyncS | C::VerifyS | C::VerifyT);
+        let state = &self.peers[peer];
+        // A pending state change request refers to the state that the peer knows.
+        let asked = state.request.is_some() || state.request_overtaken;
+        stable && view.disk == DiskState::UpToDate && self.version(peer) >= VERSION_MIN && !asked
+    }
+
+    fn is_congested(&self, volume: usize, peer: usize) -> bool {
+        let limits = self.peers[peer].settings.congestion;
+        let in_flight = self.peers[peer].volumes[volume].in_flight_sectors;
+        let active = self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.log.pinned_count());
+        (limits.fill_sectors > 0 && in_flight >= limits.fill_sectors) || active >= limits.extents as usize
+    }
+
+    fn pull_ahead(&mut self, volume: usize, peer: usize) {
+        self.close_epoch(peer);
+        let view = self.view(volume, peer);
+        let at = &mut self.peers[peer].volumes[volume];
+        at.catch_up = CatchUp::Draining;
+        // Keep the resync UUID: a new one each time would push the target's UUID out of the history.
+        at.keeps_name = matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
+        // The target still writes and confirms data already sent. Its other requests are cancelled.
+        at.resync = None;
+        self.change_fact(volume, peer, View { conn: ConnectionState::Ahead, ..view });
+        if !self.peers[peer].volumes[volume].keeps_name {
+            self.announce_marks(volume, peer);
+        }
+    }
+
+    /// Announces all out-of-sync ranges to the peer. Later writes are announced only where no bit is set, and the peer
+    /// may lack bits that a handshake left without a resync.
+    fn announce_marks(&mut self, volume: usize, peer: usize) {
+        let mut from = 0;
+        while let Some(range) = self.next_range(volume, peer, from, u64::MAX) {
+            self.send_out_of_sync(volume, peer, range);
+            from = range.blocks_touched().1.0;
+        }
+    }
+
+    /// True if resync requests are cancelled rather than served, because this source is Ahead.
+    pub(in crate::replica) fn puts_off(&self, volume: usize, peer: usize) -> bool {
+        self.view(volume, peer).conn == ConnectionState::Ahead && self.version(peer) >= VERSION_OF_CANCEL
+    }
+
+    /// Cancels a resync request. The target may request the range again later.
+    pub(in crate::replica) fn cancel_resync_read(
+        &mut self,
+        volume: usize,
+        peer: usize,
+        range: SectorRange,
+        block_id: BlockId,
+    ) {
+        let ack = self.block_ack(volume, peer, range, block_id);
+        self.send(peer, Stream::Meta, volume, &Packet::ResyncCancel(ack));
+    }
+
+    /// Announces a range again if it is marked locally. The target cleared its bits for a mirrored write, but the range
+    /// may have been rewritten here since.
+    pub(in crate::replica) fn announce_again(&mut self, volume: usize, peer: usize, range: SectorRange) {
+        let node = self.peers[peer].settings.node_id.index();
+        let (first, end) = range.blocks_touched();
+        let marked = self.volumes[volume]
+            .disk
+            .as_ref()
+            .is_some_and(|disk| disk.bitmap.next_set(disk.slot(node), first).is_some_and(|set| set < end));
+        if marked {
+            self.send_out_of_sync(volume, peer, range);
+        }
+    }
+
+    /// Starts the resync of an Ahead volume, `BREATH` after everything sent earlier is confirmed.
+    pub(in crate::replica) fn settle_ahead(&mut self, volume: usize, peer: usize) {
+        if self.view(volume, peer).conn != ConnectionState::Ahead {
+            return;
+        }
+        let calm = self.is_calm(volume, peer);
+        let now = self.now;
+        let at = &mut self.peers[peer].volumes[volume];
+        if at.catch_up == CatchUp::Draining && calm {
+            at.catch_up = CatchUp::At(now + BREATH);
+        }
+        let CatchUp::At(due) = at.catch_up else { return };
+        if due <= now {
+            at.catch_up = CatchUp::Begun;
+            self.volumes[volume].after_pages(Then::SourcePages(peer));
+            self.stirred = true;
+        }
+    }
+
+    fn is_calm(&self, volume: usize, peer: usize) -> bool {
+        let serves = self.resync_reads.iter().any(|(_, read)| read.is_for(volume, peer));
+        self.peers[peer].volumes[volume].in_flight_sectors == 0 && !serves
+    }
+
+    pub(in crate::replica) fn ahead_deadline(&self, volume: usize, peer: usize) -> Option<Instant> {
+        match self.peers[peer].volumes[volume].catch_up {
+            CatchUp::At(due) if self.view(volume, peer).conn == ConnectionState::Ahead => Some(due),
+            _ => None,
+        }
+    }
+
+    /// Handles the source going Ahead. Resync data already sent is still written and confirmed, but the resync does not
+    /// finish, and the source's next resync UUID replaces the current one.
+    pub(in crate::replica) fn fall_behind(&mut self, volume: usize, peer: usize) {
+        let at = &mut self.peers[peer].volumes[volume];
+        at.name_is_overtaken = true;
+        if let Some(target) = at.resync.as_mut().and_then(Resync::target) {
+            target.ending = None;
+        }
+        self.mark_unheard(volume, peer);
+    }
+}

@@ -1,0 +1,152 @@
+//! Client flushes: when a flush is acknowledged, every write acknowledged before it is durable.
+//!
+//! The local disk is flushed and the open epoch is closed. With protocol C, unlike in DRBD, the reply waits until the
+//! peer has flushed and confirmed every epoch up to that one. With A and B the barrier is only sent. If the local disk
+//! is not UpToDate or its flush fails, every protocol waits for the peer.
+
+use super::Local;
+use super::completion::Frozen;
+use crate::model::ids::RequestId;
+use crate::model::mutants::Mutant;
+use crate::model::state::DiskState;
+use crate::replica::Resource;
+use crate::replica::action::{Area, DiskOperation, RequestError};
+use crate::replica::disk::error::Attempt;
+use crate::replica::event::{Request, RequestKind};
+use crate::replica::settings::PEERS_MAX;
+use crate::replica::volume::Pending;
+use crate::wire::packet::ReplicationProtocol;
+
+/// A client flush in progress.
+#[derive(Debug)]
+pub(in crate::replica) struct Flush {
+    id: RequestId,
+    /// The state of the local disk's flush.
+    local: Local,
+    /// The value of `writes_cached` when the flush began.
+    covers: u64,
+    /// True if the flush must fail because a write that it covers is on no disk.
+    fails: bool,
+    /// Per peer: the flush covers all epochs before this number.
+    epochs: [u64; PEERS_MAX],
+    frozen: bool,
+    /// True if the flush was frozen because no up-to-date replica was reachable.
+    starved: bool,
+    /// True if the flush began after a write was lost. New flushes keep failing until this one has reported the loss.
+    is_last_to_fail: bool,
+}
+
+impl Flush {
+    /// Makes the flush wait for the epochs before `epoch`, after the writes that it covers were resent to the peer.
+    pub(in crate::replica) fn wait_for(&mut self, peer: usize, epoch: u64) {
+        self.epochs[peer] = epoch;
+    }
+
+    pub(in crate::replica) fn fail(&mut self) {
+        (self.fails, self.is_last_to_fail) = (true, false);
+    }
+}
+
+impl Resource {
+    pub(in crate::replica) fn begin_flush(&mut self, id: RequestId, volume: usize) {
+        let mut epochs = [0; PEERS_MAX];
+        for (peer, epoch) in epochs.iter_mut().enumerate().take(self.peers.len()) {
+            self.close_epoch(peer);
+            if !Mutant::FlushSkipsPeer.active() {
+                *epoch = self.peers[peer].log.open();
+            }
+        }
+        let local = match self.volumes[volume].has_disk() {
+            true if Self::skips_local_flush() => Local::Done,
+            true => Local::Running,
+            false => Local::Absent,
+        };
+        let fails = self.volumes[volume].is_missing_writes;
+        let covers = self.volumes[volume].writes_cached;
+        let flush = Flush { id, local, covers, fails, is_last_to_fail: fails, epochs, frozen: false, starved: false };
+        let flush = self.volumes[volume].flushes.insert(flush);
+        if local == Local::Running {
+            let operation = DiskOperation::Flush { area: Area::Data };
+            self.disk_operation(volume, Pending::LocalFlush(volume, flush), operation);
+        }
+        self.try_complete_flush_now(volume, flush);
+    }
+
+    pub(in crate::replica) fn on_local_flush(
+        &mut self,
+        volume: usize,
+        flush: usize,
+        result: Result<(), crate::replica::event::DiskError>,
+    ) {
+        let state = &mut self.volumes[volume];
+        if let Some(flush) = state.flushes.get_mut(flush) {
+            flush.local = if result.is_ok() { Local::Done } else { Local::Failed };
+            state.writes_flushed = state.writes_flushed.max(if result.is_ok() { flush.covers } else { 0 });
+        }
+        if let Err(error) = result {
+            self.on_data_error(volume, &error, Attempt::Flush);
+        }
+        self.try_complete_flush_now(volume, flush);
+    }
+
+    /// Tries to complete all flushes, after an epoch confirmation or a lost connection.
+    pub(in crate::replica) fn settle_flushes(&mut self) {
+        for volume in 0..self.volumes.len() {
+            let flushes: Vec<usize> = self.volumes[volume].flushes.iter().map(|(flush, _)| flush).collect();
+            for flush in flushes {
+                self.try_complete_flush_now(volume, flush);
+            }
+        }
+    }
+
+    /// Unfreezes a flush and tries to complete it.
+    pub(in crate::replica) fn try_complete_flush(&mut self, volume: usize, flush: usize) {
+        if let Some(state) = self.volumes[volume].flushes.get_mut(flush) {
+            state.frozen = false;
+        }
+        self.try_complete_flush_now(volume, flush);
+    }
+
+    fn try_complete_flush_now(&mut self, volume: usize, flush: usize) {
+        let Some(state) = self.volumes[volume].flushes.get(flush) else { return };
+        if state.frozen || state.local == Local::Running {
+            return;
+        }
+        let (local, fails, starved) = (state.local, state.fails, state.starved);
+        let is_here = local == Local::Done && self.volumes[volume].disk_state == DiskState::UpToDate;
+        let awaits = |peer: usize| {
+            let counts = !is_here || self.peers[peer].settings.protocol == ReplicationProtocol::C;
+            counts && self.peers[peer].log.confirmed_before() < state.epochs[peer]
+        };
+        if (0..self.peers.len()).any(awaits) {
+            return;
+        }
+        // Epochs also end when their connection does, and then the peer's replica does not count.
+        let is_there = (0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
+        if !is_here && is_there && !fails && !self.volumes[volume].owed.is_empty() {
+            // The peer gets the writes awaiting retransmission once the handshake is done.
+            return;
+        }
+        let saved = is_here || is_there;
+        let starves = self.suspended_no_data && !saved && !fails;
+        if starves || !self.gate_is_open(volume) {
+            let state = &mut self.volumes[volume].flushes[flush];
+            state.frozen = true;
+            state.starved |= starves;
+            self.volumes[volume].frozen.push(Frozen::Flush(flush));
+            return;
+        }
+        let state = self.volumes[volume].flushes.remove(flush);
+        if starved && !fails && self.reaches_data(volume) {
+            // Admit the request again, since a handshake may be in progress.
+            let request = Request { id: state.id, volume, kind: RequestKind::Flush };
+            return self.volumes[volume].blocked.push_front(request);
+        }
+        self.volumes[volume].is_missing_writes &= !state.is_last_to_fail;
+        if saved && local == Local::Failed {
+            self.leave_disk_behind(volume);
+        }
+        let result = if saved && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) };
+        self.reply(state.id, result);
+    }
+}

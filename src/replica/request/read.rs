@@ -1,0 +1,394 @@
+//! Application reads: from the local disk where it is up to date, otherwise from the peer.
+//!
+//! While both replicas are UpToDate, `read-balancing` chooses. A local read error is retried on the peer, and the
+//! peer's refusal locally. The application gets an error only when every replica that could have the data has failed.
+//!
+//! The other replica may take over at any time, with all acknowledged writes but possibly without the others. A read
+//! that may have seen a write is therefore acknowledged after that write, so that no client sees data that later
+//! disappears.
+
+use bytes::Bytes;
+
+use super::completion::Frozen;
+use super::conflicts::Kind;
+use super::{Local, Net, Write};
+use crate::model::ids::RequestId;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::time::Instant;
+use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::replica::Resource;
+use crate::replica::action::{Area, DiskOperation, RequestError};
+use crate::replica::disk::error::Attempt;
+use crate::replica::event::DiskError;
+use crate::replica::settings::ReadBalancing;
+use crate::replica::state::View;
+use crate::replica::volume::{Owner, Pending};
+use crate::wire::framing::Stream;
+use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, ReadReply};
+
+/// The largest piece that a read is split into.
+const PIECE_BYTES: u64 = 1 << 20;
+
+/// The state of one piece of a read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Piece {
+    /// Not issued yet, or every replica tried has failed.
+    Waiting,
+    Local,
+    Remote {
+        peer: usize,
+        since: Instant,
+    },
+    Done(Bytes),
+}
+
+impl Piece {
+    fn is_asked_of(&self, asked: usize) -> bool {
+        matches!(self, Self::Remote { peer, .. } if *peer == asked)
+    }
+}
+
+/// An application read in progress.
+#[derive(Debug)]
+pub(in crate::replica) struct Read {
+    id: RequestId,
+    volume: usize,
+    /// Per piece: its range, its state, whether it failed locally, and whether it failed on the peer.
+    pieces: Vec<(SectorRange, Piece, bool, bool)>,
+    left: usize,
+    failed: Option<RequestError>,
+}
+
+/// A finished read whose reply waits for unacknowledged writes that it may have seen.
+#[derive(Debug)]
+pub(in crate::replica) struct LateRead {
+    id: RequestId,
+    volume: usize,
+    bytes: Vec<Bytes>,
+    /// The write pieces that it waits for.
+    seen: Vec<usize>,
+}
+
+/// Packs the indexes of a read and one of its pieces into a key for tickets and block IDs.
+const fn key(read: usize, piece: usize) -> usize {
+    read << 12 | piece
+}
+
+impl Resource {
+    pub(in crate::replica) fn begin_read(&mut self, id: RequestId, volume: usize, range: SectorRange) {
+        let most = PIECE_BYTES.min(self.remote_read_bytes(volume)) / SECTOR_BYTES;
+        let count = range.sectors.div_ceil(most);
+        let pieces: Vec<_> = (0..count)
+            .map(|number| {
+                let start = range.start.0 + number * most;
+                let piece = SectorRange { start: Sector(start), sectors: most.min(range.end().0 - start) };
+                (piece, Piece::Waiting, false, false)
+            })
+            .collect();
+        if pieces.is_empty() {
+            return self.reply(id, Ok(Vec::new()));
+        }
+        let left = pieces.len();
+        assert!(left < 1 << 12, "a request is at most 64 MiB: 2048 pieces of 32 KiB");
+        let read = self.reads.insert(Read { id, volume, pieces, left, failed: None });
+        for piece in 0..left {
+            self.start_piece(read, piece);
+        }
+    }
+
+    fn remote_read_bytes(&self, volume: usize) -> u64 {
+        let connected =
+            (0..self.peers.len()).filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
+        connected
+            .map(|peer| u64::from(self.peers[peer].volumes[volume].max_request_bytes))
+            .min()
+            .map_or(PIECE_BYTES, |bytes| bytes.max(32 << 10))
+    }
+
+    pub(in crate::replica) fn read_volume(&self, key: usize) -> usize {
+        self.reads[key >> 12].volume
+    }
+
+    /// The number of application reads without a reply.
+    pub(in crate::replica) fn reads_pending(&self, volume: usize) -> usize {
+        let late = self.late_reads.iter().filter(|read| read.volume == volume).count();
+        late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
+    }
+
+    /// The number of read pieces requested from the peer and still outstanding.
+    pub(in crate::replica) fn remote_pieces(&self, volume: usize, peer: usize) -> u64 {
+        let reads = self.reads.iter().filter(|(_, read)| read.volume == volume);
+        reads.flat_map(|(_, read)| &read.pieces).filter(|(_, piece, ..)| piece.is_asked_of(peer)).count() as u64
+    }
+
+    /// True if the local disk has current data for the whole range.
+    fn may_read_locally(&self, volume: usize, range: SectorRange) -> bool {
+        let state = &self.volumes[volume];
+        let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
+        if state.disk_state == DiskState::UpToDate {
+            return true;
+        }
+        let (first, end) = range.blocks_touched();
+        let current = (0..self.peers.len()).find(|peer| self.view(volume, *peer).pdsk == DiskState::UpToDate);
+        let Some(peer) = current.filter(|_| state.disk_state == DiskState::Inconsistent) else { return false };
+        // Only during a resync does the local bitmap include the peer's changes.
+        if !matches!(self.view(volume, peer).conn, ConnectionState::SyncTarget | ConnectionState::PausedSyncT) {
+            return false;
+        }
+        let slot = disk.slot(self.peers[peer].settings.node_id.index());
+        disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end)
+    }
+
+    fn good_peer(&self, volume: usize) -> Option<usize> {
+        (0..self.peers.len()).find(|peer| {
+            let view = self.view(volume, *peer);
+            view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate
+        })
+    }
+
+    /// True if `read-balancing` sends this read to the peer although the local disk is UpToDate. The peer must have
+    /// every acknowledged write: nothing in the range is out of sync or in flight.
+    fn prefers_peer(&mut self, volume: usize, range: SectorRange) -> bool {
+        let policy = self.volumes[volume].settings.read_balancing;
+        if policy == ReadBalancing::PreferLocal || self.volumes[volume].disk_state != DiskState::UpToDate {
+            return false;
+        }
+        let Some(peer) = self.good_peer(volume).filter(|peer| self.has_all_of(volume, *peer, range)) else {
+            return false;
+        };
+        match policy {
+            ReadBalancing::PreferLocal => false,
+            ReadBalancing::PreferRemote => true,
+            ReadBalancing::RoundRobin => {
+                let turn = &mut self.volumes[volume].peers_turn;
+                *turn = !*turn;
+                !*turn
+            }
+            ReadBalancing::LeastPending => {
+                let at = &self.peers[peer].volumes[volume];
+                let there = at.pending_acks + self.remote_pieces(volume, peer) + self.served(volume, peer).0;
+                self.volumes[volume].in_flight as u64 > there
+            }
+            ReadBalancing::Striping(shift) => range.start.0 >> shift & 1 == 1,
+        }
+    }
+
+    fn has_all_of(&self, volume: usize, peer: usize, range: SectorRange) -> bool {
+        let Some(disk) = self.volumes[volume].disk.as_ref() else { return false };
+        let (first, end) = range.blocks_touched();
+        let slot = disk.slot(self.peers[peer].settings.node_id.index());
+        let same = disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end);
+        let is_on_its_way = |write: &Write| {
+            write.volume == volume
+                && write.range.overlaps(range)
+                && matches!(write.net[peer], Net::Sent | Net::Accepted | Net::Retry)
+        };
+        same && !self.writes.iter().any(|(_, write)| is_on_its_way(write))
+    }
+
+    fn start_piece(&mut self, read: usize, piece: usize) {
+        let Some(state) = self.reads.get(read) else { return };
+        if self.role != Role::Primary {
+            // A demotion does not wait for reads, and a Secondary's disk may be stale although it says UpToDate.
+            return self.end_piece(read, piece, Err(RequestError::NotPrimary));
+        }
+        let volume = state.volume;
+        let (range, _, local_failed, remote_failed) = state.pieces[piece].clone();
+        let balanced = !local_failed && !remote_failed && self.prefers_peer(volume, range);
+        if !local_failed && !balanced && self.may_read_locally(volume, range) {
+            self.reads[read].pieces[piece].1 = Piece::Local;
+            self.volumes[volume].counters.sectors_read += range.sectors;
+            for peer in &mut self.peers {
+                peer.volumes[volume].application_sectors += range.sectors;
+            }
+            let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
+            return self.disk_operation(volume, Pending::LocalRead(key(read, piece)), operation);
+        }
+        if let Some(peer) = self.good_peer(volume).filter(|_| !remote_failed) {
+            if !self.volumes[volume].owed.is_empty() {
+                // The read must not overtake the writes awaiting retransmission.
+                self.reads[read].pieces[piece].1 = Piece::Waiting;
+                return self.volumes[volume].frozen.push(Frozen::Read(key(read, piece)));
+            }
+            self.note_asked(read, piece, peer);
+            let block_id = BlockId::from_u64(key(read, piece) as u64);
+            let request = BlockRequest { sector: range.start, block_id, bytes: range.bytes() as u32 };
+            return self.send(peer, Stream::Data, volume, &Packet::DataRequest(request));
+        }
+        self.reads[read].pieces[piece].1 = Piece::Waiting;
+        if self.suspended_no_data {
+            self.volumes[volume].frozen.push(Frozen::Read(key(read, piece)));
+            return;
+        }
+        let error = if local_failed || remote_failed { RequestError::Disk } else { RequestError::NoData };
+        self.end_piece(read, piece, Err(error));
+    }
+
+    /// Records when a read piece was requested from the peer, for `ko-count`.
+    fn note_asked(&mut self, read: usize, piece: usize, peer: usize) {
+        let since = self.now;
+        self.reads[read].pieces[piece].1 = Piece::Remote { peer, since };
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.reads_asked.insert((since, key(read, piece)));
+        }
+    }
+
+    /// Stops the `ko-count` timer of a piece that the peer has replied to, or never will.
+    fn forget_asked(&mut self, read: usize, piece: usize) {
+        if let Piece::Remote { peer, since } = self.reads[read].pieces[piece].1
+            && let Some(link) = self.peers[peer].link_mut()
+        {
+            link.reads_asked.remove(&(since, key(read, piece)));
+        }
+    }
+
+    /// Retries a read piece that waited for data, on every replica that is reachable now.
+    pub(in crate::replica) fn restart_read(&mut self, key: usize) {
+        let (read, piece) = (key >> 12, key & 0xfff);
+        if self.suspended_no_data {
+            let volume = self.reads[read].volume;
+            self.volumes[volume].frozen.push(Frozen::Read(key));
+            return;
+        }
+        let (_, _, local_failed, remote_failed) = &mut self.reads[read].pieces[piece];
+        (*local_failed, *remote_failed) = (false, false);
+        self.start_piece(read, piece);
+    }
+
+    pub(in crate::replica) fn on_local_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
+        let (read, piece) = (key >> 12, key & 0xfff);
+        let (volume, range) = (self.reads[read].volume, self.reads[read].pieces[piece].0);
+        match result {
+            // A flush that failed meanwhile may have lost acknowledged writes.
+            Ok(_) if !self.may_read_locally(volume, range) && self.good_peer(volume).is_some() => {
+                self.start_piece(read, piece)
+            }
+            Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
+            Err(error) => {
+                self.reads[read].pieces[piece].2 = true;
+                // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
+                // would suppress the announcement of later writes.
+                let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
+                if !(0..self.peers.len()).any(|peer| is_source(self.view(volume, peer))) {
+                    self.mark_out_of_sync(volume, range);
+                }
+                self.on_data_error(volume, &error, Attempt::Read);
+                self.start_piece(read, piece);
+            }
+        }
+    }
+
+    fn remote_piece(&self, peer: usize, block_id: BlockId, sector: Sector) -> Option<(usize, usize)> {
+        let key = usize::try_from(block_id.to_u64()).ok()?;
+        let (read, piece) = (key >> 12, key & 0xfff);
+        let state = self.reads.get(read)?.pieces.get(piece)?;
+        (state.1.is_asked_of(peer) && state.0.start == sector).then_some((read, piece))
+    }
+
+    pub(in crate::replica) fn on_data_reply(&mut self, volume: usize, peer: usize, reply: ReadReply) {
+        let Some((read, piece)) = self.remote_piece(peer, reply.block_id, reply.sector) else {
+            let reason = format!("unexpected reply to a read of {}", reply.sector);
+            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+        };
+        let range = self.reads[read].pieces[piece].0;
+        if range.bytes() != reply.payload.len() as u64 || !self.digest_is_right(peer, &reply.digest, &reply.payload) {
+            let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
+            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+        }
+        self.peers[peer].volumes[volume].sectors_received += range.sectors;
+        self.forget_asked(read, piece);
+        self.end_piece(read, piece, Ok(reply.payload));
+    }
+
+    pub(in crate::replica) fn on_data_refused(&mut self, _volume: usize, peer: usize, ack: &BlockAck) {
+        if let Some((read, piece)) = self.remote_piece(peer, ack.block_id, ack.sector) {
+            self.forget_asked(read, piece);
+            self.reads[read].pieces[piece].3 = true;
+            self.start_piece(read, piece);
+        }
+    }
+
+    /// Restarts the read pieces that were outstanding at a lost peer.
+    pub(in crate::replica) fn give_up_remote_reads(&mut self, peer: usize) {
+        let lost: Vec<(usize, usize)> = self
+            .reads
+            .iter()
+            .flat_map(|(read, state)| {
+                let remote = move |(_, piece): &(usize, &(SectorRange, Piece, bool, bool))| piece.1.is_asked_of(peer);
+                state.pieces.iter().enumerate().filter(remote).map(move |(piece, _)| (read, piece))
+            })
+            .collect();
+        for (read, piece) in lost {
+            self.forget_asked(read, piece);
+            self.start_piece(read, piece);
+        }
+    }
+
+    fn end_piece(&mut self, read: usize, piece: usize, result: Result<Bytes, RequestError>) {
+        let state = &mut self.reads[read];
+        match result {
+            Ok(bytes) => state.pieces[piece].1 = Piece::Done(bytes),
+            Err(error) => {
+                state.pieces[piece].1 = Piece::Done(Bytes::new());
+                state.failed = Some(error);
+            }
+        }
+        state.left -= 1;
+        if state.left > 0 {
+            return;
+        }
+        let state = self.reads.remove(read);
+        if let Some(error) = state.failed {
+            return self.reply(state.id, Err(error));
+        }
+        let seen: Vec<usize> =
+            state.pieces.iter().flat_map(|(range, ..)| self.unanswered_writes(state.volume, *range)).collect();
+        let bytes = state.pieces.into_iter().map(|(_, piece, _, _)| match piece {
+            Piece::Done(bytes) => bytes,
+            Piece::Waiting | Piece::Local | Piece::Remote { .. } => unreachable!("all pieces have ended"),
+        });
+        let bytes = bytes.collect();
+        match seen.is_empty() {
+            true => self.reply(state.id, Ok(bytes)),
+            false => self.late_reads.push(LateRead { id: state.id, volume: state.volume, bytes, seen }),
+        }
+    }
+
+    /// The unacknowledged local write pieces that overlap `range` and may already be on a replica.
+    fn unanswered_writes(&self, volume: usize, range: SectorRange) -> Vec<usize> {
+        let holders = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
+        let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
+        writes.filter(|write| self.writes[*write].local != Local::Waiting || self.writes[*write].is_repeated).collect()
+    }
+
+    /// Releases the reads that waited for this write piece. If it failed they fail too, since its data may be on no
+    /// surviving replica.
+    pub(in crate::replica) fn answer_late_reads(&mut self, write: usize, failure: Option<RequestError>) {
+        if self.late_reads.is_empty() {
+            return;
+        }
+        let is_due = |read: &mut LateRead| {
+            let has_seen = read.seen.extract_if(.., |seen| *seen == write).count() > 0;
+            has_seen && (read.seen.is_empty() || failure.is_some())
+        };
+        for read in self.late_reads.extract_if(.., is_due).collect::<Vec<_>>() {
+            self.reply(read.id, failure.map_or(Ok(read.bytes), Err));
+        }
+    }
+
+    /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
+    pub(in crate::replica) fn hand_over_late_reads(&mut self, old: usize, new: usize) {
+        self.writes[new].is_repeated = true;
+        let seen = self.late_reads.iter_mut().flat_map(|read| &mut read.seen);
+        seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
+    }
+
+    /// Fails all reads in progress, because the tenure has ended.
+    pub(in crate::replica) fn fail_reads(&mut self) {
+        // A disk read may not complete until the next tenure.
+        self.reads.iter_mut().for_each(|(_, read)| read.failed = Some(RequestError::NotPrimary));
+        for read in std::mem::take(&mut self.late_reads) {
+            self.reply(read.id, Err(RequestError::NotPrimary));
+        }
+    }
+}

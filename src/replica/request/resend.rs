@@ -1,0 +1,151 @@
+//! Retransmits unconfirmed writes to an in-sync peer that reconnects before the cluster removes it from the in-sync
+//! set.
+//!
+//! ```text
+//! in sync ─▶ connection lost: unconfirmed writes are kept ─┬─▶ same daemon, same generation ─▶ resent ─▶ stays in the in-sync set
+//!                                                          └─▶ anything else ─▶ marked out of sync ─▶ ordinary loss (`tenure`)
+//! ```
+//!
+//! A resync would make the replica Inconsistent, and so needs a change in the cluster log; retransmission does not. The
+//! writes are kept only while nothing else happens: no bit is set, no generation or write is started. The handshake
+//! then finds two equal replicas.
+//!
+//! Invariants: kept writes are in the order in which they were sent, and stay in their epochs, so their extents stay
+//! hot. No two acknowledged ones overlap, because the peer is in the in-sync set during the retransmission and would
+//! briefly have the older data.
+//!
+//! `owed` handles writes that only the peer had.
+
+use crate::generation::{Outcome, Tuple, Verdict};
+use crate::model::member::Incarnation;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::{Action, LogLevel};
+use crate::replica::connection::link::Link;
+
+/// The unconfirmed writes to resend if the peer reconnects in time.
+#[derive(Debug)]
+pub(in crate::replica) struct Kept {
+    /// The incarnation of the peer's daemon that has all other writes.
+    start: Incarnation,
+    writes: Vec<usize>,
+}
+
+impl Resource {
+    /// The peer's incarnation, if it has every acknowledged write and no disconnect or loss report is pending. Call it
+    /// before the link ends.
+    pub(in crate::replica) fn start_in_step(&self, peer: usize, link: &Link) -> Option<Incarnation> {
+        let has_all = (0..self.volumes.len()).all(|volume| self.is_in_step(volume, peer));
+        link.start.filter(|_| has_all && !link.leaving && !self.awaits_manager())
+    }
+
+    pub(in crate::replica) fn is_in_step(&self, volume: usize, peer: usize) -> bool {
+        let view = self.view(volume, peer);
+        (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
+    }
+
+    /// True if nothing has changed since the peer was lost, so that it can lack only its unconfirmed writes.
+    fn has_stood_still(&self, peer: usize) -> bool {
+        let is_unchanged = |volume: usize| {
+            let state = &self.volumes[volume];
+            let is_equal = |own: Tuple| own.bitmap.is_none() && own.changed_blocks == 0;
+            state.disk_state == DiskState::UpToDate
+                && state.disk.as_ref().is_some_and(|disk| !disk.crashed_primary)
+                && self.own_tuple(volume, peer).is_some_and(is_equal)
+        };
+        let waits = self.role == Role::Primary && self.peers[peer].loss_told && !self.own_loss_told;
+        waits && self.commands.demotion.is_none() && (0..self.volumes.len()).all(is_unchanged)
+    }
+
+    /// Keeps the unconfirmed writes of an ended link for retransmission, if possible. Returns the writes that are not
+    /// kept.
+    pub(in crate::replica) fn keep(
+        &mut self,
+        peer: usize,
+        start: Option<Incarnation>,
+        writes: Vec<usize>,
+    ) -> Vec<usize> {
+        let Some(start) = start.filter(|_| self.has_stood_still(peer) && !self.overlap(&writes)) else { return writes };
+        self.peers[peer].kept = Some(Kept { start, writes });
+        Vec::new()
+    }
+
+    /// True if any two acknowledged writes in the list overlap.
+    fn overlap(&self, writes: &[usize]) -> bool {
+        let answered = writes.iter().map(|write| &self.writes[*write]).filter(|write| write.completed);
+        let mut places: Vec<_> =
+            answered.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
+        places.sort_unstable();
+        places.windows(2).any(|pair| pair[1].0 < pair[0].1)
+    }
+
+    /// True if writes await retransmission to any peer. No other write may start before them.
+    pub(in crate::replica) fn keeps_writes(&self) -> bool {
+        self.peers.iter().any(|peer| peer.kept.is_some())
+    }
+
+    /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
+    /// set, so it may need no resync or UUID repair.
+    pub(in crate::replica) fn may_go_on_with(&self, peer: usize, verdict: Verdict, outcome: Outcome) -> bool {
+        !self.peers[peer].loss_told || outcome == Outcome::NoSync && verdict.repair.is_none()
+    }
+
+    /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
+    /// Called after each event.
+    pub(in crate::replica) fn settle_kept(&mut self, peer: usize) {
+        let Some(kept) = &self.peers[peer].kept else { return };
+        let volumes = || 0..self.volumes.len();
+        let is_other = self.peers[peer].link().and_then(|link| link.start).is_some_and(|start| start != kept.start);
+        let has_changed = |volume: usize| {
+            self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_in_step(volume, peer)
+        };
+        let is_too_long = |write: &usize| {
+            let write = &self.writes[*write];
+            self.piece_limit(write.volume, peer, &write.content) < write.range.bytes()
+        };
+        let is_back = volumes().all(|volume| self.is_in_step(volume, peer));
+        let takes_less = is_back && kept.writes.iter().any(is_too_long);
+        if is_other || takes_less || !self.has_stood_still(peer) || volumes().any(has_changed) {
+            self.stop_keeping(peer);
+        } else if is_back {
+            self.resend(peer);
+        }
+    }
+
+    fn resend(&mut self, peer: usize) {
+        let Some(Kept { mut writes, .. }) = self.peers[peer].kept.take() else { return };
+        let name = self.peers[peer].settings.name.clone();
+        self.log(
+            LogLevel::Info,
+            format!("{name} reconnected in time: retransmitting {} unconfirmed writes", writes.len()),
+        );
+        if Mutant::NoRetransmitAfterReconnect.active() {
+            self.on_epoch_confirmed(peer, std::mem::take(&mut writes));
+        }
+        self.send_in_order(peer, writes);
+        self.peers[peer].volumes.iter_mut().for_each(|at| at.generation_due = false);
+        self.peers[peer].loss_told = false;
+        self.actions.push(Action::TellReturn { peer });
+        self.stirred = true;
+    }
+
+    /// Marks the kept writes out of sync instead of resending them. For use during a state change; `stop_keeping`
+    /// follows after the event.
+    pub(in crate::replica) fn mark_kept(&mut self, peer: usize) {
+        if let Some(writes) = self.peers[peer].kept.as_mut().map(|kept| std::mem::take(&mut kept.writes)) {
+            self.give_up_writes(peer, writes);
+        }
+    }
+
+    /// Gives up retransmission and treats the loss as an ordinary one. A handshake begun meanwhile reported too few
+    /// changes, so its connection is dropped.
+    pub(in crate::replica) fn stop_keeping(&mut self, peer: usize) {
+        self.mark_kept(peer);
+        if self.peers[peer].kept.take().is_some() {
+            let reason = "what it lacks is not sent again, and is compared when the cluster knows of its loss";
+            self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+            self.stirred = true;
+        }
+    }
+}

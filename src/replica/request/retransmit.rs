@@ -1,0 +1,129 @@
+//! Retransmission of acknowledged writes that may no longer be on any disk.
+//!
+//! A Primary without a good local disk acknowledges a write once the peer has it, possibly only in its cache. If the
+//! connection ends before the peer confirms the write's epoch, the write may be lost, since a power failure looks like
+//! a network failure. Such a write *awaits retransmission* (`owed`): it is kept with its data, and resent before
+//! anything else goes to the peer. A write that cannot be resent is *missing*, and flushes fail to report that. Nothing
+//! is resent to a peer that was Primary too or returns with another generation, since it may have overwritten the
+//! range. A Primary peer's crash is detectable, though, and without one it has every write.
+//!
+//! Invariants: these writes are kept in the order in which they were sent, and none is in an epoch of the current link.
+//!
+//! `completion` handles unacknowledged writes, which wait for data or fail.
+
+use super::{Local, Net, Write};
+use crate::model::state::DiskState;
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+
+impl Resource {
+    /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
+    pub(in crate::replica) fn is_only_there(&self, write: usize, peer: usize) -> bool {
+        let state = &self.writes[write];
+        state.completed
+            && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
+            && !self.is_saved_here(write)
+    }
+
+    /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch
+    /// number, which prevents it from being retired.
+    pub(in crate::replica) fn owe(&mut self, write: usize, peer: usize) -> bool {
+        if !self.is_only_there(write, peer) {
+            return false;
+        }
+        let Write { volume, range, .. } = self.writes[write];
+        self.mark_out_of_sync(volume, range);
+        // The local disk may lack it too, and is compared before it is trusted.
+        self.writes[write].local = Local::Absent;
+        self.volumes[volume].owed.push(write);
+        true
+    }
+
+    /// Retransmits the kept writes to an UpToDate peer, before any other read, write or resync I/O goes there.
+    pub(in crate::replica) fn send_owed(&mut self, volume: usize) {
+        if self.volumes[volume].owed.is_empty() || self.is_undecided(volume) {
+            return;
+        }
+        if self.volumes[volume].disk_state == DiskState::UpToDate {
+            return self.give_up_owed(volume);
+        }
+        let is_good = |peer: &usize| {
+            let view = self.view(volume, *peer);
+            view.replicates() && view.pdsk == DiskState::UpToDate
+        };
+        let Some(peer) = (0..self.peers.len()).find(is_good) else { return };
+        if self.peers[peer].volumes[volume].wrote_too {
+            // One of the peer's own writes may be newer.
+            return self.give_up_owed(volume);
+        }
+        let owed = std::mem::take(&mut self.volumes[volume].owed);
+        self.log(
+            LogLevel::Info,
+            format!("retransmitting {} acknowledged writes that the peer had not confirmed", owed.len()),
+        );
+        self.send_in_order(peer, owed);
+        self.release_frozen(volume);
+    }
+
+    /// Resends writes from a previous connection, keeping their epoch boundaries. Pending flushes wait for them.
+    pub(in crate::replica) fn send_in_order(&mut self, peer: usize, writes: Vec<usize>) {
+        let mut last = None;
+        for write in writes {
+            let epoch = self.leave_epoch(write, peer);
+            if epoch != last {
+                // A write issued after another's reply must stay ordered after it.
+                self.close_epoch(peer);
+            }
+            last = epoch;
+            self.send_again(write, self.writes[write].volume, peer);
+        }
+        self.close_epoch(peer);
+        let epoch = self.peers[peer].log.open();
+        let flushes = self.volumes.iter_mut().flat_map(|volume| &mut volume.flushes);
+        flushes.for_each(|(_, flush)| flush.wait_for(peer, epoch));
+    }
+
+    fn send_again(&mut self, write: usize, volume: usize, peer: usize) {
+        let range = self.writes[write].range;
+        if self.piece_limit(volume, peer, &self.writes[write].content) < range.bytes() {
+            self.writes[write].net[peer] = Net::Lost;
+            self.note_missing(volume);
+            return self.retire(write);
+        }
+        self.send_write(write, volume, peer);
+    }
+
+    /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.
+    pub(in crate::replica) fn give_up_owed(&mut self, volume: usize) {
+        if !self.volumes[volume].owed.is_empty() {
+            self.note_missing(volume);
+            self.forget_owed(volume);
+        }
+    }
+
+    /// Drops the writes awaiting retransmission without reporting a loss, and resumes the reads and flushes that waited
+    /// for them.
+    pub(in crate::replica) fn forget_owed(&mut self, volume: usize) {
+        let owed = std::mem::take(&mut self.volumes[volume].owed);
+        if owed.is_empty() {
+            return;
+        }
+        for write in owed {
+            for peer in 0..self.peers.len() {
+                self.leave_epoch(write, peer);
+            }
+            self.retire(write);
+        }
+        self.release_frozen(volume);
+        self.settle_flushes();
+    }
+
+    /// Records that an acknowledged write may be on no disk. Every flush in progress fails, and so does the next one.
+    pub(in crate::replica) fn note_missing(&mut self, volume: usize) {
+        let state = &mut self.volumes[volume];
+        state.is_missing_writes = true;
+        state.flushes.iter_mut().for_each(|(_, flush)| flush.fail());
+        let number = state.settings.number;
+        self.log(LogLevel::Error, format!("volume {number}: an acknowledged write may be lost"));
+    }
+}

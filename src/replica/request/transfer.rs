@@ -1,0 +1,204 @@
+//! Write ordering on the sender: the epochs of writes that the peer has not confirmed yet.
+//!
+//! Every write sent to the peer belongs to the epoch that is open at that time. Acknowledging a write of the open epoch
+//! closes it, so that writes issued after the reply fall into a later one. If both disks already have the write, the
+//! close is only scheduled (`barrier-delay`). The peer confirms whole epochs, in order. Only then is a write durable
+//! there, and may its extent leave the activity log.
+//!
+//! Invariants: epochs are confirmed in order and with the exact number of their writes; the last epoch is open.
+
+use std::collections::VecDeque;
+
+use crate::model::time::Instant;
+use crate::wire::packet::BarrierId;
+
+#[derive(Debug, Default)]
+struct Epoch {
+    writes: Vec<usize>,
+    /// When its first write was sent.
+    begun: Option<Instant>,
+    /// The deadline for closing the epoch, set once one of its writes is acknowledged.
+    due: Option<Instant>,
+}
+
+/// Why a BarrierAck does not match the oldest unconfirmed epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::replica) enum BarrierError {
+    #[error("BAD! BarrierAck #{received} received, expected #{expected}!")]
+    Number { received: u32, expected: u32 },
+    #[error("BAD! BarrierAck #{number} received with n_writes={received}, expected n_writes={expected}!")]
+    Count { number: u32, received: u32, expected: u32 },
+    #[error("BAD! BarrierAck #{received} received, but no epoch in tl!?")]
+    Nothing { received: u32 },
+}
+
+/// Epochs sent and not confirmed, oldest first.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct TransferLog {
+    epochs: VecDeque<Epoch>,
+    /// Number of the front epoch.
+    front: u64,
+}
+
+impl TransferLog {
+    /// Adds a write to the open epoch; returns the epoch's number.
+    pub(in crate::replica) fn add(&mut self, write: usize, now: Instant) -> u64 {
+        if self.epochs.is_empty() {
+            self.epochs.push_back(Epoch::default());
+        }
+        let epoch = self.epochs.back_mut().expect("just made");
+        epoch.begun.get_or_insert(now);
+        epoch.writes.push(write);
+        self.front + self.epochs.len() as u64 - 1
+    }
+
+    /// When the oldest unconfirmed write was sent (to within its epoch).
+    pub(in crate::replica) fn oldest(&self) -> Option<Instant> {
+        self.epochs.iter().find_map(|epoch| epoch.begun)
+    }
+
+    /// When the first write of the open epoch was sent.
+    pub(in crate::replica) fn open_since(&self) -> Option<Instant> {
+        self.epochs.back().and_then(|epoch| epoch.begun)
+    }
+
+    /// Schedules the open epoch to be closed at `due`, unless it already has a deadline.
+    pub(in crate::replica) fn close_by(&mut self, due: Instant) {
+        self.epochs.back_mut().expect("a write is in it").due.get_or_insert(due);
+    }
+
+    pub(in crate::replica) fn due(&self) -> Option<Instant> {
+        self.epochs.back()?.due
+    }
+
+    /// Writes in the open epoch.
+    pub(in crate::replica) fn open_writes(&self) -> usize {
+        self.epochs.back().map_or(0, |epoch| epoch.writes.len())
+    }
+
+    /// Number of the open epoch.
+    pub(in crate::replica) fn open(&self) -> u64 {
+        self.front + (self.epochs.len() as u64).max(1) - 1
+    }
+
+    /// Closes the open epoch if it has writes, and returns the barrier to send.
+    pub(in crate::replica) fn close(&mut self) -> Option<BarrierId> {
+        if self.open_writes() == 0 {
+            return None;
+        }
+        let number = self.open();
+        self.epochs.push_back(Epoch::default());
+        Some(barrier(number))
+    }
+
+    /// Removes a write that the peer rejected from its epoch. An epoch that becomes empty expects no confirmation.
+    ///
+    /// If it is the open epoch, this closes it and returns the barrier to send. Kernel DRBD still counts the write, and
+    /// would confirm no later write of the same epoch.
+    pub(in crate::replica) fn withdraw(&mut self, number: u64, write: usize) -> Option<BarrierId> {
+        let is_open = number == self.open();
+        let epoch = number.checked_sub(self.front).and_then(|index| self.epochs.get_mut(index as usize))?;
+        epoch.writes.retain(|other| *other != write);
+        if epoch.writes.is_empty() {
+            epoch.begun = None;
+        }
+        if is_open {
+            self.epochs.push_back(Epoch::default());
+        }
+        self.drop_empty();
+        is_open.then(|| barrier(number))
+    }
+
+    fn drop_empty(&mut self) {
+        while self.epochs.len() >= 2 && self.epochs[0].writes.is_empty() {
+            self.epochs.pop_front();
+            self.front += 1;
+        }
+    }
+
+    /// Checks a BarrierAck against the oldest epoch, removes that epoch, and returns its writes.
+    pub(in crate::replica) fn confirm(&mut self, barrier: BarrierId, writes: u32) -> Result<Vec<usize>, BarrierError> {
+        let received = u32::from_ne_bytes(barrier.0);
+        if self.epochs.len() < 2 {
+            return Err(BarrierError::Nothing { received });
+        }
+        let expected = self.front as u32;
+        if received != expected {
+            return Err(BarrierError::Number { received, expected });
+        }
+        let count = self.epochs[0].writes.len() as u32;
+        if writes != count {
+            return Err(BarrierError::Count { number: received, received: writes, expected: count });
+        }
+        self.front += 1;
+        let writes = self.epochs.pop_front().expect("two are there").writes;
+        self.drop_empty();
+        Ok(writes)
+    }
+
+    /// Every epoch before this number is confirmed.
+    pub(in crate::replica) fn confirmed_before(&self) -> u64 {
+        self.front
+    }
+
+    /// Drops all epochs after the connection is lost, and returns their writes, oldest first.
+    pub(in crate::replica) fn abandon(&mut self) -> Vec<usize> {
+        // Epoch numbers keep increasing, so that a flush waiting for an abandoned epoch sees it as ended.
+        self.front += (self.epochs.len() as u64).max(1);
+        self.epochs.drain(..).flat_map(|epoch| epoch.writes).collect()
+    }
+
+    /// Epochs not confirmed; for status.
+    pub(in crate::replica) fn len(&self) -> usize {
+        self.epochs.iter().filter(|epoch| !epoch.writes.is_empty()).count()
+    }
+}
+
+/// The barrier ID that closes epoch `number`.
+const fn barrier(number: u64) -> BarrierId {
+    BarrierId((number as u32).to_ne_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Instant = Instant::from_nanos(1);
+
+    #[test]
+    fn epochs_are_confirmed_in_order_with_their_exact_count() {
+        let mut log = TransferLog::default();
+        assert_eq!(log.close(), None, "an epoch without writes has no barrier");
+        let first = log.add(1, NOW);
+        assert_eq!(log.add(2, NOW), first);
+        let barrier = log.close().unwrap();
+        assert!(log.add(3, NOW) > first);
+        let second = log.close().unwrap();
+        assert!(matches!(log.confirm(second, 1), Err(BarrierError::Number { .. })));
+        assert!(matches!(log.confirm(barrier, 3), Err(BarrierError::Count { .. })));
+        assert_eq!(log.confirm(barrier, 2), Ok(vec![1, 2]));
+        assert_eq!(log.abandon(), [3]);
+        assert!(matches!(log.confirm(second, 1), Err(BarrierError::Nothing { .. })));
+    }
+
+    #[test]
+    fn withdrawn_write_needs_no_confirmation() {
+        let mut log = TransferLog::default();
+        let first = log.add(1, NOW);
+        let barrier = log.close().unwrap();
+        let second = log.add(2, NOW);
+        log.close().unwrap();
+        let third = log.add(3, NOW);
+        log.add(4, NOW);
+        let last = log.close().unwrap();
+        assert_eq!((log.withdraw(second, 2), log.withdraw(third, 3)), (None, None));
+        assert_eq!(log.confirm(barrier, 1), Ok(vec![1]));
+        assert_eq!((log.confirmed_before(), first), (third, 0), "the empty one is over with the one before it");
+        assert_eq!(log.confirm(last, 1), Ok(vec![4]));
+        let open = log.add(5, NOW);
+        let next = log.withdraw(open, 5);
+        assert_eq!(next, Some(super::barrier(open)), "what comes next is not in one epoch with it");
+        assert_eq!((log.close(), log.oldest()), (None, None));
+        assert!(log.add(6, NOW) > open);
+    }
+}

@@ -1,0 +1,64 @@
+//! Progress samples from which resync and verify rates are computed.
+//!
+//! As in DRBD, there are eight marks, at least three seconds apart.
+
+use std::time::Duration;
+
+use crate::model::time::Instant;
+
+/// The number of marks kept.
+const MARKS: usize = 8;
+/// The minimum time between two marks.
+const APART: Duration = Duration::from_secs(3);
+
+/// A ring of progress marks, each a time and the number of blocks left then.
+#[derive(Debug)]
+pub(in crate::replica) struct Marks {
+    marks: [(Instant, u64); MARKS],
+    newest: usize,
+}
+
+impl Marks {
+    /// Creates the marks at the start of a run with `left` blocks to do.
+    pub(in crate::replica) fn new(now: Instant, left: u64) -> Self {
+        Self { marks: [(now, left); MARKS], newest: 0 }
+    }
+
+    /// Records progress, unless the newest mark is younger than `APART`.
+    pub(in crate::replica) fn note(&mut self, now: Instant, left: u64) {
+        if now.since(self.marks[self.newest].0) >= APART {
+            self.newest = (self.newest + 1) % MARKS;
+            self.marks[self.newest] = (now, left);
+        }
+    }
+
+    /// The second newest mark, which is three to six seconds old once the run has lasted that long.
+    pub(in crate::replica) fn recent(&self) -> (Instant, u64) {
+        self.marks[(self.newest + MARKS - 1) % MARKS]
+    }
+
+    /// Whether nothing has been done for at least nine seconds. Progress within [`APART`] of a mark leaves no new one.
+    pub(in crate::replica) fn is_idle(&self, now: Instant) -> bool {
+        now.since(self.marks[self.newest].0) >= 4 * APART
+    }
+
+    /// The oldest mark.
+    pub(in crate::replica) fn oldest(&self) -> (Instant, u64) {
+        self.marks[(self.newest + 1) % MARKS]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_are_three_seconds_apart_and_the_eldest_is_overwritten() {
+        let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
+        let mut marks = Marks::new(at(0), 100);
+        (1..=6).for_each(|second| marks.note(at(second), 100 - second));
+        assert_eq!((marks.recent(), marks.oldest()), ((at(3), 97), (at(0), 100)));
+        (7..=30).for_each(|second| marks.note(at(second), 100 - second));
+        assert_eq!((marks.recent(), marks.oldest()), ((at(27), 73), (at(9), 91)));
+    }
+}

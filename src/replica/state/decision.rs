@@ -1,0 +1,636 @@
+//! Applies each P_STATE from the peer to the local state and, in the handshake, chooses the resync direction.
+//!
+//! Both nodes run the same rules on the same exchanged facts with the sides swapped, so they reach complementary
+//! results. The deciding rule is logged and kept for `why`.
+
+use super::{Origin, View};
+use crate::control::refusal::StateRefusal;
+use crate::generation::{
+    self, AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Context, Outcome, Policies, RefuseReason, RoleConflict,
+};
+use crate::model::ids::CommandId;
+use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::admin::handler::Handler;
+use crate::replica::split_brain::divergence::SplitBrain;
+use crate::replica::split_brain::snapshot::discards;
+use crate::wire::framing::Features;
+use crate::wire::packet::AfterSplitBrain;
+
+/// The peer's state, decoded from a P_STATE.
+#[derive(Clone, Copy, Debug)]
+struct Theirs {
+    role: Role,
+    conn: ConnectionState,
+    /// The disk state as sent, which may be Negotiating.
+    disk: DiskState,
+    /// The effective disk state, with Negotiating resolved to Consistent or Inconsistent.
+    real_disk: DiskState,
+    paused: bool,
+}
+
+fn understand(word: StateWord, inconsistent: bool) -> Option<Theirs> {
+    let disk = DiskState::from_number(word.disk())?;
+    let real_disk = match disk {
+        DiskState::Negotiating if inconsistent => DiskState::Inconsistent,
+        DiskState::Negotiating => DiskState::Consistent,
+        disk => disk,
+    };
+    Some(Theirs {
+        role: Role::from_number(word.role())?,
+        conn: ConnectionState::from_number(word.conn())?,
+        disk,
+        real_disk,
+        paused: word.user_isp() == 1 || word.aftr_isp() == 1,
+    })
+}
+
+/// Why a generation comparison does not yield a connection state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NoWay {
+    Refused(RefuseReason),
+    /// A policy makes this Primary the loser, and it can be demoted.
+    DemoteFirst,
+    /// The peer's operator has chosen to discard this node's data, and that is possible now.
+    GiveUpFirst,
+    /// The local operator has chosen to discard the peer's data. The peer has the decision and will end the connection.
+    PeerFirst,
+    /// The resync would overwrite a replica that the cluster manager relies on. Holds the explanation.
+    AgainstRecord(&'static str),
+    /// Writes were kept for retransmission to the peer, but its data differs by more than those.
+    NotAsItLeft,
+}
+
+/// Makes a Consistent or Outdated disk UpToDate, after a comparison found no difference.
+fn settle_disk(disk: &mut DiskState) {
+    if matches!(disk, DiskState::Consistent | DiskState::Outdated) {
+        *disk = DiskState::UpToDate;
+    }
+}
+
+fn none_primary(word: AfterSplitBrain) -> AfterSplitBrain0 {
+    use AfterSplitBrain as Word;
+    match word {
+        Word::DiscardYoungerPrimary => AfterSplitBrain0::DiscardYoungerPrimary,
+        Word::DiscardOlderPrimary => AfterSplitBrain0::DiscardOlderPrimary,
+        Word::DiscardZeroChanges => AfterSplitBrain0::DiscardZeroChanges,
+        Word::DiscardLeastChanges => AfterSplitBrain0::DiscardLeastChanges,
+        Word::DiscardLocal => AfterSplitBrain0::DiscardLocal,
+        Word::DiscardRemote => AfterSplitBrain0::DiscardRemote,
+        _ => AfterSplitBrain0::Disconnect,
+    }
+}
+
+fn one_primary(word: AfterSplitBrain) -> AfterSplitBrain1 {
+    use AfterSplitBrain as Word;
+    match word {
+        Word::Consensus => AfterSplitBrain1::Consensus,
+        Word::DiscardSecondary => AfterSplitBrain1::DiscardSecondary,
+        Word::CallPriLost => AfterSplitBrain1::CallPriLost,
+        Word::ViolentlyAs0p => AfterSplitBrain1::Violently,
+        _ => AfterSplitBrain1::Disconnect,
+    }
+}
+
+fn two_primaries(word: AfterSplitBrain) -> AfterSplitBrain2 {
+    match word {
+        AfterSplitBrain::CallPriLost => AfterSplitBrain2::CallPriLost,
+        AfterSplitBrain::ViolentlyAs0p => AfterSplitBrain2::Violently,
+        _ => AfterSplitBrain2::Disconnect,
+    }
+}
+
+impl Resource {
+    /// Handles a P_STATE from the peer.
+    pub(in crate::replica) fn on_state(&mut self, volume: usize, peer: usize, word: StateWord) {
+        let tuple = self.peer_tuple(volume, peer);
+        let Some(mut theirs) = understand(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
+            let reason = format!("invalid state word: {:#010x}", word.0);
+            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+        };
+        if self.peers[peer].volumes[volume].sync_added
+            && self.view(volume, peer).conn == ConnectionState::WfSyncUuid
+            && theirs.role != self.peers[peer].role
+        {
+            // The roles determine the resync source for the added space, so the peer might end up waiting for this
+            // node.
+            return self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "the peer's role changed while a volume was growing",
+            );
+        }
+        if theirs.conn == ConnectionState::StartingSyncS && self.view(volume, peer).conn == ConnectionState::Connected {
+            self.overtake_answer(volume, peer);
+        }
+        let attaches =
+            theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn == ConnectionState::Connected;
+        self.peers[peer].volumes[volume].deferred_state = (attaches && !self.is_at_rest(volume)).then_some(word);
+        if self.peers[peer].volumes[volume].deferred_state.is_some() {
+            return;
+        }
+        self.forget_leaving_disk(volume, peer, &mut theirs);
+        self.overlook_old_word(volume, peer, word, &mut theirs);
+        self.consider_end_of_verify(volume, peer, word);
+        // The local disk may have been lost since the peer's generations were accepted, and then nothing is compared.
+        let is_first = self.view(volume, peer).conn == ConnectionState::WfReportParams;
+        if is_first || theirs.disk == DiskState::Negotiating {
+            theirs.real_disk = self.state_of_arriving_disk(volume, peer, theirs.role, theirs.real_disk);
+        }
+        if self.is_old_to_us(volume, peer) || is_first && self.is_other_than_exposed(volume, peer) {
+            theirs.real_disk = theirs.real_disk.min(DiskState::Outdated);
+        }
+        let old = self.view(volume, peer);
+        self.consider_end_of_resync(volume, peer, word, old, &mut theirs);
+        let old = self.view(volume, peer);
+        let mut new = old;
+        if new.conn == ConnectionState::WfReportParams {
+            new.conn = ConnectionState::Connected;
+        }
+        if self.must_decide(volume, peer, old, theirs) {
+            if old.conn == ConnectionState::Connected && theirs.conn <= ConnectionState::Connected {
+                // The peer decides from these UUIDs, so send the ones compared here, before any repair changes them.
+                self.send_uuids(volume, peer);
+            }
+            match self.decide(volume, peer, theirs) {
+                Ok(conn) => {
+                    new.conn = conn;
+                    if conn == ConnectionState::Connected {
+                        // The comparison needs no resync, so both disks are UpToDate regardless of their previous
+                        // states.
+                        [&mut new.disk, &mut theirs.real_disk].into_iter().for_each(settle_disk);
+                    }
+                }
+                Err(NoWay::Refused(reason)) => return self.refuse_handshake(volume, peer, theirs, reason),
+                Err(NoWay::DemoteFirst) => return self.demote_and_meet_again(peer),
+                Err(NoWay::GiveUpFirst) => return self.give_up_and_meet_again(peer),
+                Err(NoWay::AgainstRecord(why)) => return self.turn_away(peer, why),
+                Err(NoWay::NotAsItLeft) => return self.stop_keeping(peer),
+                Err(NoWay::PeerFirst) => return self.await_verdict(peer),
+            }
+            // If the peer may have the current generation while the bitmap is relative to another, continuing alone
+            // needs a new one.
+            self.peers[peer].volumes[volume].target_may_be_done = self.has_same_generation(volume, peer);
+        }
+        self.take_state(volume, peer, old, new, theirs);
+        self.accept_peer_data(volume, peer, word);
+    }
+
+    /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
+    /// is durable.
+    fn is_at_rest(&self, volume: usize) -> bool {
+        let is_written = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
+        let state = &self.volumes[volume];
+        // A disk that is also attaching has already been announced to the peer.
+        state.disk_state == DiskState::Negotiating
+            || (!is_written && !self.is_being_forced(volume) && state.superblock_is_durable())
+    }
+
+    /// Ignores the disk state in a P_STATE that was in flight when this node agreed to the peer's detach.
+    fn forget_leaving_disk(&mut self, volume: usize, peer: usize, theirs: &mut Theirs) {
+        let agreed = &mut self.peers[peer].volumes[volume].detach_agreed;
+        if *agreed && theirs.disk > DiskState::Negotiating {
+            (theirs.disk, theirs.real_disk) = (DiskState::Failed, DiskState::Failed);
+        } else {
+            *agreed = false;
+        }
+    }
+
+    /// Ignores the Inconsistent disk state in a P_STATE that was in flight when this node skipped the initial sync.
+    fn overlook_old_word(&mut self, volume: usize, peer: usize, word: StateWord, theirs: &mut Theirs) {
+        let declared = &mut self.peers[peer].volumes[volume].declared_equal;
+        let is_old = word.pdsk() < DiskState::UpToDate.number();
+        if *declared && is_old && theirs.disk == DiskState::Inconsistent {
+            (theirs.disk, theirs.real_disk) = (DiskState::UpToDate, DiskState::UpToDate);
+        } else {
+            *declared = false;
+        }
+    }
+
+    /// Handles a P_STATE in which the target reports the end of the resync, or a late one from a finished resync. The
+    /// target stays Inconsistent while its acknowledgements are outstanding.
+    fn consider_end_of_resync(&mut self, volume: usize, peer: usize, word: StateWord, old: View, theirs: &mut Theirs) {
+        use ConnectionState as C;
+        let is_source = matches!(old.conn, C::SyncSource | C::PausedSyncS);
+        let thinks_done = old.pdsk == DiskState::Inconsistent
+            && theirs.real_disk == DiskState::UpToDate
+            && old.conn > C::Connected
+            && old.disk == DiskState::UpToDate;
+        if thinks_done && theirs.conn > C::Connected && theirs.conn < C::SyncSource {
+            theirs.real_disk = DiskState::Inconsistent;
+        } else if is_source
+            && theirs.conn == C::Connected
+            && (thinks_done || theirs.real_disk == DiskState::Inconsistent)
+        {
+            if !self.source_is_finished(volume, peer, word, thinks_done) {
+                (theirs.disk, theirs.real_disk) = (DiskState::Inconsistent, DiskState::Inconsistent);
+            }
+            return;
+        }
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+            // A newer P_STATE supersedes the saved one.
+            resync.last_word = None;
+        }
+        if old.pdsk == DiskState::UpToDate
+            && theirs.real_disk == DiskState::Inconsistent
+            && old.conn == C::Connected
+            && theirs.conn > C::SyncSource
+        {
+            theirs.real_disk = DiskState::UpToDate;
+        }
+    }
+
+    /// Retries the P_STATE packets of attaching peers that were deferred until the local disk was at rest.
+    fn answer_deferred(&mut self) {
+        for volume in 0..self.volumes.len() {
+            for peer in 0..self.peers.len() {
+                if let Some(word) = self.peers[peer].volumes[volume].deferred_state.take() {
+                    self.on_state(volume, peer, word);
+                }
+            }
+        }
+    }
+
+    /// Applies deferred peer states: those of attaching peers, then those of targets whose resync was aborted.
+    pub(in crate::replica) fn settle_late_words(&mut self) {
+        self.answer_deferred();
+        while let Some((volume, peer, word)) = self.late_words.pop_front() {
+            let is_heard = self.view(volume, peer).conn >= ConnectionState::Connected;
+            if is_heard && self.peers[peer].link().is_some() {
+                self.on_state(volume, peer, word);
+            }
+        }
+    }
+
+    fn must_decide(&mut self, volume: usize, peer: usize, old: View, theirs: Theirs) -> bool {
+        use ConnectionState as C;
+        let known = self.peers[peer].volumes[volume].uuids.is_some() && self.volumes[volume].has_disk();
+        if !known || theirs.disk < DiskState::Negotiating {
+            return false;
+        }
+        let negotiating = theirs.disk == DiskState::Negotiating || old.disk == DiskState::Negotiating;
+        let forced = std::mem::take(&mut self.peers[peer].volumes[volume].consider_resync);
+        // The same case as `forced`, but an older P_STATE has undone the agreed state. This is the next P_STATE.
+        let declared_good = old.disk == DiskState::Inconsistent
+            && old.pdsk == DiskState::Inconsistent
+            && theirs.disk == DiskState::UpToDate;
+        let starting = (C::StartingSyncS..=C::WfBitMapT).contains(&theirs.conn);
+        // A peer disk that was never compared, as when both nodes attach at once and each learns of the other's disk
+        // too late.
+        let appears = old.pdsk < DiskState::Negotiating && theirs.disk > DiskState::Negotiating;
+        old.conn < C::Connected
+            || (old.conn == C::Connected && (negotiating || forced || declared_good || starting || appears))
+    }
+
+    /// Compares generations, prepares the outcome (UUID repairs, all bits set for a full resync), and returns the new
+    /// connection state.
+    fn decide(&mut self, volume: usize, peer: usize, theirs: Theirs) -> Result<ConnectionState, NoWay> {
+        if self.peers[peer].loss_told && self.peers[peer].kept.is_none() {
+            // The peer's disk must stay consistent while it is in the in-sync set.
+            return Err(NoWay::AgainstRecord(
+                "the peer's disk is back, and will be compared once the cluster has recorded its loss",
+            ));
+        }
+        let mut own = self.own_tuple(volume, peer).expect("asked only with a disk");
+        // Both nodes must use the same counts, and applications may have written since the local count was sent.
+        own.changed_blocks = self.peers[peer].volumes[volume].told_blocks.unwrap_or(own.changed_blocks);
+        let mut other = self.peer_tuple(volume, peer).expect("asked only with the peer's tuple");
+        let link = self.peers[peer].link().expect("a packet came from it");
+        let context = Context {
+            version: link.version,
+            wsame: link.features.contains(Features::WSAME),
+            role: self.role,
+            peer_role: theirs.role,
+            resolve: link.resolve,
+        };
+        let verdict = generation::compare(&own, &other, &context);
+        let dry_run = link.peer_protocol.as_ref().is_some_and(|protocol| protocol.dry_run);
+        let verdict = self.check_disk_records(volume, peer, verdict, (own, other), (theirs.role, theirs.disk));
+        self.note_records_compared(peer);
+        let own_disk = self.volumes[volume].disk_state;
+        let policies = self.policies(peer, own_disk, theirs);
+        let decision = generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &policies);
+        if !self.may_go_on_with(peer, verdict, decision.outcome) {
+            return Err(NoWay::NotAsItLeft);
+        }
+        let number = self.volumes[volume].settings.number;
+        self.log(LogLevel::Info, format!("volume {number}: self {own}"));
+        self.log(LogLevel::Info, format!("volume {number}: peer {other}"));
+        self.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
+        let at = &mut self.peers[peer].volumes[volume];
+        at.refused_attach = None;
+        at.split_brain = decision.split_brain.then(|| SplitBrain { theirs: other, divergence: at.divergence.clone() });
+        if decision.split_brain {
+            self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
+        }
+        // An attaching disk is simply refused. Operators resolve only split brains found on connect.
+        let meets = self.view(volume, peer).conn < ConnectionState::Connected;
+        let objection = match decision.outcome {
+            Outcome::Target { .. } => self.objection_to_resync(volume, peer, theirs.role),
+            Outcome::Source { .. } => self.objection_to_source(peer, theirs.role, &other),
+            _ => None,
+        };
+        // When both attach at once, neither may be Negotiating any more.
+        let appears = self.view(volume, peer).pdsk < DiskState::Negotiating;
+        let comes = appears || [own_disk, theirs.disk].contains(&DiskState::Negotiating);
+        if let Some(why) = objection.filter(|_| meets || comes) {
+            return Err(NoWay::AgainstRecord(why));
+        }
+        if let Outcome::Refuse(reason) = decision.outcome {
+            if meets && reason == RefuseReason::SplitBrain {
+                if self.is_told_to_give_up(peer) && self.may_give_up() {
+                    return Err(NoWay::GiveUpFirst);
+                }
+                if self.own_word(peer).is_some() {
+                    return Err(NoWay::PeerFirst);
+                }
+            }
+            let handler = match reason {
+                RefuseReason::SplitBrain => Some(Handler::SplitBrain),
+                RefuseReason::PrimaryWouldBecomeTarget => {
+                    let calls = self.peers[peer].settings.role_conflict == RoleConflict::CallPriLost;
+                    calls.then_some(Handler::PriLost)
+                }
+                _ => None,
+            };
+            if let Some(handler) = handler {
+                self.run_handler(handler, Some(volume), Some(peer));
+            }
+            return Err(NoWay::Refused(reason));
+        }
+        if dry_run {
+            self.log(LogLevel::Info, format!("volume {number}: dry run: nothing was changed"));
+            return Err(NoWay::Refused(RefuseReason::DryRun));
+        }
+        if decision.demote_first {
+            if self.volumes.iter().all(|volume| volume.openers == 0) {
+                return Err(NoWay::DemoteFirst);
+            }
+            self.run_handler(Handler::PriLostAfterSb, Some(volume), Some(peer));
+            self.run_handler(Handler::SplitBrain, Some(volume), Some(peer));
+            return Err(NoWay::Refused(RefuseReason::LoserInUse));
+        }
+        let discards = matches!(decision.outcome, Outcome::Target { .. }) && discards(verdict.strategy, &own);
+        self.peers[peer].volumes[volume].keeps_first =
+            discards && self.volumes[volume].settings.split_brain_undo && !self.peers[peer].without_undo;
+        self.plan_snapshot_of_differences(volume, peer, decision.outcome);
+        self.accept_peer_disk(volume, peer, decision.outcome);
+        // The split brain, if any, is resolved.
+        self.peers[peer].volumes[volume].split_brain = None;
+        if let Some(repair) = verdict.repair {
+            self.repair(volume, peer, repair, &mut other);
+        }
+        Ok(self.begin_outcome(volume, peer, decision.outcome))
+    }
+
+    /// Disconnects and demotes an unused Primary that a split-brain policy makes the loser. The role must not change
+    /// during a handshake, so a new one is needed. That one applies the policy for one Primary fewer, which may decide
+    /// differently, so this node also sets discard-my-data. A promotion cancels that.
+    fn demote_and_meet_again(&mut self, peer: usize) {
+        self.lose_connection(
+            peer,
+            ConnectionState::NetworkFailure,
+            "demoting first, because a policy discards this node's data",
+        );
+        if self.role == Role::Primary {
+            self.give_up_own(peer);
+        }
+    }
+
+    /// Demotes this node if necessary and sets discard-my-data, as an operator would.
+    pub(in crate::replica) fn give_up_own(&mut self, peer: usize) {
+        if self.role == Role::Primary {
+            if self.commands.demotion.is_some() || self.commands.promotion.is_some() {
+                return;
+            }
+            self.commands.demotion = Some(CommandId::OF_THE_MACHINE);
+        }
+        self.peers[peer].discard_my_data = true;
+    }
+
+    /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
+    fn policies(&self, peer: usize, own_disk: DiskState, theirs: Theirs) -> Policies {
+        if self.door.is_managed() {
+            // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
+            // replica is right.
+            return Policies::default();
+        }
+        let attaches = |role, disk| (role, disk) == (Role::Primary, DiskState::Negotiating);
+        // Kernel DRBD applies the policy anyway, and would wait for this node forever.
+        let peer_attaches = attaches(theirs.role, theirs.disk) && self.has_feature(peer, Features::WORDS);
+        if attaches(self.role, own_disk) || peer_attaches {
+            // Applications run on the other disk. A policy would treat the attaching disk as theirs and overwrite their
+            // writes.
+            return Policies::default();
+        }
+        let [none, one, two] = self.peers[peer].settings.after_split_brain;
+        Policies {
+            none: none_primary(none),
+            one: one_primary(one),
+            two: two_primaries(two),
+            always: self.peers[peer].settings.always_ask,
+            role_conflict: self.peers[peer].settings.role_conflict,
+        }
+    }
+
+    fn repair(&mut self, volume: usize, peer: usize, repair: generation::Repair, other: &mut generation::Tuple) {
+        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            repair.apply(&mut disk.superblock.generations, index, rules, other);
+        }
+        if let Some(uuids) = self.peers[peer].volumes[volume].uuids.as_mut() {
+            uuids.bitmap = other.bitmap;
+            uuids.history = other.history;
+        }
+        self.superblock_changed(volume);
+    }
+
+    fn begin_outcome(&mut self, volume: usize, peer: usize, outcome: Outcome) -> ConnectionState {
+        let (conn, full) = match outcome {
+            Outcome::Source { full } => (ConnectionState::WfBitMapS, full),
+            Outcome::Target { full } => (ConnectionState::WfBitMapT, full),
+            Outcome::NoSync | Outcome::Refuse(_) => (ConnectionState::Connected, false),
+        };
+        if full {
+            self.doubt_backups(volume, None);
+        }
+        let node = self.peers[peer].settings.node_id.index();
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            let slot = disk.slot(node);
+            if full {
+                disk.bitmap.set_all(slot);
+            }
+            let bits = disk.bitmap.count(slot);
+            if conn == ConnectionState::Connected && bits > 0 {
+                let number = self.volumes[volume].settings.number;
+                self.log(LogLevel::Warn, format!("volume {number}: No resync, but {bits} bits in bitmap!"));
+            }
+        }
+        conn
+    }
+
+    fn refuse_handshake(&mut self, volume: usize, peer: usize, theirs: Theirs, reason: RefuseReason) {
+        let sentence = reason.to_string();
+        if matches!(reason, RefuseReason::UnrelatedData | RefuseReason::SplitBrain) {
+            self.note_if_unrelated(volume, peer);
+        }
+        if self.volumes[volume].disk_state == DiskState::Negotiating
+            && self.view(volume, peer).conn == ConnectionState::Connected
+        {
+            let sentence = format!("attach refused by the handshake: {sentence}");
+            self.volumes[volume].dropped_because = Some(sentence.clone());
+            self.log(LogLevel::Error, sentence);
+            self.begin_close(volume);
+            return;
+        }
+        if theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn >= ConnectionState::Connected {
+            self.log(LogLevel::Error, format!("the peer's attach was refused: {sentence}"));
+            self.peers[peer].volumes[volume].refused_attach = Some(reason);
+            // The peer must reach the same result so that it detaches its disk.
+            self.send_uuids(volume, peer);
+            self.send_state(volume, peer);
+            return;
+        }
+        let retries = self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.door.is_managed();
+        // While frozen, this node continued under the generation of a peer that may still see it as its resync target.
+        if reason == RefuseReason::PrimaryWouldBecomeTarget
+            && (retries || self.begin_due_generations_if_equal(volume, peer))
+        {
+            return self.lose_connection(peer, ConnectionState::NetworkFailure, &sentence);
+        }
+        if matches!(reason, RefuseReason::SplitBrain | RefuseReason::LoserInUse) {
+            return self.stand_alone_and_listen(peer, &sentence);
+        }
+        self.stand_alone(peer, &sentence);
+    }
+
+    /// Applies the peer's reported state together with the local decision.
+    fn take_state(&mut self, volume: usize, peer: usize, old: View, mut new: View, theirs: Theirs) {
+        use ConnectionState as C;
+        new.peer = theirs.role;
+        new.pdsk = theirs.real_disk;
+        new.peer_isp = theirs.paused;
+        if theirs.conn == C::Ahead && old.conn >= C::Connected && old.disk > DiskState::Negotiating {
+            new.conn = C::Behind;
+        }
+        let is_compared = theirs.disk >= DiskState::Negotiating;
+        if new.disk == DiskState::Negotiating && !is_compared && self.is_passed_by(volume) {
+            let sentence = "the disk being attached is outdated, and the disk to compare it with is gone";
+            self.volumes[volume].dropped_because = Some(sentence.to_owned());
+            self.log(LogLevel::Error, sentence);
+            self.fail_disk(volume);
+            if self.peers[peer].link().is_none() {
+                // The disk had writes from another Primary, so its failure ended the link. The next handshake starts
+                // over.
+                return;
+            }
+            new.disk = self.view(volume, peer).disk;
+        }
+        // A P_STATE sent before the peer learned of the local disk decides nothing about that disk.
+        let comparable = is_compared && old.conn >= C::Connected;
+        let waits = comparable && self.peers[peer].volumes[volume].uuids.is_none();
+        if waits && new.disk == DiskState::Negotiating && new.pdsk == DiskState::Outdated {
+            // The state rules would treat both disks as compared, and therefore as current.
+            new.pdsk = old.pdsk;
+        }
+        if new.disk == DiskState::Negotiating && matches!(new.conn, C::Connected | C::WfBitMapS) && !waits {
+            let state = &self.volumes[volume];
+            // The peer may have acknowledged the refused writes from its own disk before losing that disk.
+            let is_behind = !is_compared && state.has_refused_writes;
+            new.disk = if is_behind { state.remembered.min(DiskState::Outdated) } else { state.remembered };
+        }
+        if !is_compared {
+            let arrives = old.conn < C::Connected || old.disk == DiskState::Negotiating;
+            match self.state_beside_diskless_peer(volume, peer, new.disk, arrives) {
+                Some(disk) => new.disk = disk,
+                None => return self.refuse_as_stale_primary(peer),
+            }
+        }
+        let is_only_copy = new.disk == DiskState::UpToDate && old.pdsk != DiskState::UpToDate;
+        if old.disk == DiskState::Negotiating && is_only_copy && self.exchanges_last_disk(peer) {
+            self.report_lost_cache(volume);
+        }
+        if new.pdsk == DiskState::Unknown {
+            new.pdsk = DiskState::Diskless;
+        }
+        let origin = if old.conn < C::Connected && new.conn >= C::Connected { Origin::Wish } else { Origin::Fact };
+        if new.conn >= C::Connected && old.disk == DiskState::Negotiating && is_compared {
+            // The disks were compared, so a resync supplies the writes that the local disk missed.
+            self.volumes[volume].left_behind = false;
+        }
+        if is_compared && (old.conn < C::Connected || old.disk == DiskState::Negotiating && new.disk != old.disk) {
+            self.volumes[volume].has_refused_writes = false;
+        }
+        if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
+            // The peer did not ask before its promotion, or did not wait for the reply.
+            let sentence = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
+            return self.refuse_as_we_are(peer, &sentence);
+        }
+        let has_writes = self.suspended_no_data || !self.volumes[volume].owed.is_empty();
+        if has_writes
+            && old.conn == C::Connected
+            && theirs.disk == DiskState::Negotiating
+            && old.disk <= DiskState::Failed
+        {
+            // Waiting writes are sent at once. The peer must first learn that nothing is compared, and start a
+            // generation for them.
+            self.send_state(volume, peer);
+        }
+        let openers = std::mem::take(&mut self.volumes[volume].openers);
+        let changed = self.change(volume, peer, new, origin);
+        self.volumes[volume].openers = openers;
+        if let Err(refusal) = changed {
+            return self.refuse_as_we_are(peer, &format!("{refusal}: the states of the two nodes conflict"));
+        }
+        if old.conn < C::Connected {
+            self.peers[peer].reason = None;
+            self.forget_terms_if_all_connected(peer);
+            self.exchange_generations(volume, peer);
+        }
+        let decided = self.view(volume, peer).conn;
+        if decided == C::Behind && theirs.conn == C::Ahead {
+            self.fall_behind(volume, peer);
+        }
+        let peer_undecided = theirs.conn <= C::Connected && theirs.disk != DiskState::Negotiating;
+        let we_want_sync = decided > C::Connected && peer_undecided;
+        // An attaching peer waits for the local generations, even if the local disk was attaching at the same time.
+        let peer_attaches = theirs.disk == DiskState::Negotiating;
+        if old.conn == C::Connected && (we_want_sync || peer_attaches) {
+            self.send_state(volume, peer);
+        }
+        if decided == C::Ahead && theirs.conn == C::Connected {
+            // Kernel DRBD ends a resync whose last blocks arrive while it is Behind, and then ignores the next resync
+            // UUID.
+            self.send_state(volume, peer);
+        }
+        let disk = self.view(volume, peer).disk;
+        let is_by_record = !is_compared && old.conn >= C::Connected && self.exchanges_last_disk(peer);
+        if old.disk == DiskState::Negotiating && disk == DiskState::Outdated || is_by_record && disk != old.disk {
+            // A diskless peer compares nothing, and treats an attaching disk as current unless it receives another
+            // state.
+            self.send_state(volume, peer);
+        }
+        self.begin_exchange(volume, peer, old.conn);
+    }
+
+    /// Clears `discard_my_data` and `has_new_terms` once all volumes are connected: both applied only until then.
+    fn forget_terms_if_all_connected(&mut self, peer: usize) {
+        let all = (0..self.volumes.len()).all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+        if all {
+            self.peers[peer].discard_my_data = false;
+            self.peers[peer].has_new_terms = false;
+        }
+    }
+
+    /// After connecting, a diskless node adopts the peer's generation as the exposed one, unless its applications have
+    /// seen a different one.
+    fn exchange_generations(&mut self, volume: usize, peer: usize) {
+        if !self.volumes[volume].has_disk()
+            && !self.is_other_than_exposed(volume, peer)
+            && let Some(tuple) = self.peer_tuple(volume, peer)
+        {
+            self.volumes[volume].exposed = tuple.current;
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Maintains a volume's disk record and exchanges it with a shimai peer.
+//!
+//! While replicated data is written, each node raises its write counter every few seconds. It reports the counter once it is
+//! durable, and the peer stores it. The handshake compares the records (`stale_disk`).
+//!
+//! Invariant: a counter is reported only after it is durable, so a crash never makes a disk look reverted.
+
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+
+use super::stale_disk::{self, Party, Staleness};
+use crate::generation::{Outcome, Strategy, Tuple, Verdict};
+use crate::metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
+use crate::model::generation_id::GenerationId;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::time::Instant;
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::lease::cluster_handshake::Precedence;
+use crate::replica::verify::is_verify;
+use crate::wire::extension::{Extension, RecordMessage};
+
+/// The least time between two raises of the counter. The bitmap write-back timer wakes the machine every 2 s, so the counter
+/// covers a write within 6 s.
+const RAISE_INTERVAL: Duration = Duration::from_secs(4);
+
+/// The record of the attached disk, and the progress of its counter.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct RecordState {
+    record: DiskRecord,
+    /// Records found while attaching, by the device size that locates their superblock.
+    candidates: Vec<(u64, DiskRecord)>,
+    /// The disk had no record, and its bitmap has not been examined yet.
+    is_new: bool,
+    durable_counter: u64,
+    /// The superblock version that holds the last change of the record.
+    version: u64,
+    /// The superblock version that holds the raised counter, until that is durable.
+    raised_in: Option<u64>,
+    /// Data was written, or the disks were compared, since the last raise.
+    needs_raise: bool,
+    next_raise: Instant,
+    /// The peer has shown that this disk is stale, and no resync has made it Inconsistent yet.
+    is_stale: bool,
+}
+
+impl RecordState {
+    /// What goes into the next superblock.
+    pub(in crate::replica) fn record(&self) -> DiskRecord {
+        self.record
+    }
+
+    /// Notes the record of a superblock that the attach may choose.
+    pub(in crate::replica) fn add_candidate(&mut self, device_bytes: u64, superblock: &[u8]) {
+        self.candidates.retain(|(size, _)| *size != device_bytes);
+        self.candidates.extend(DiskRecord::decode(superblock).map(|record| (device_bytes, record)));
+    }
+
+    /// Notes that data is being written.
+    pub(in crate::replica) fn note_write(&mut self) {
+        self.needs_raise = true;
+    }
+}
+
+/// The records as exchanged on the current connection.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct RecordExchange {
+    sent: Option<RecordMessage>,
+    received: Option<RecordMessage>,
+    /// What the last comparison found about the peer's disk.
+    peer_staleness: Option<Staleness>,
+}
+
+impl RecordExchange {
+    /// Whether the peer reported unrepaired differences.
+    pub(in crate::replica) fn peer_has_differences(&self) -> bool {
+        self.received.is_some_and(|theirs| theirs.has_differences)
+    }
+}
+
+impl Resource {
+    /// The attach has chosen a superblock: takes its record, or creates one.
+    pub(in crate::replica) fn load_disk_record(&mut self, volume: usize, device_bytes: u64) {
+        let node = self.settings.node_id.index() as u64;
+        let state = &mut self.volumes[volume];
+        let found = state.record.candidates.iter().find(|(size, _)| *size == device_bytes);
+        let found = found.map(|(_, record)| *record);
+        let record = found.unwrap_or_else(|| {
+            let parts = [node, volume as u64, state.incarnations].map(u64::to_be_bytes);
+            let hash = Sha256::new().chain_update(self.settings.seed).chain_update(parts.as_flattened()).finalize();
+            let id = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes")).max(1);
+            DiskRecord { own: DiskVersion { id, counter: 0 }, ..DiskRecord::default() }
+        });
+        // The attach writes the superblock before the peer learns of the disk.
+        let durable_counter = record.own.counter;
+        state.record = RecordState { record, is_new: found.is_none(), durable_counter, ..RecordState::default() };
+    }
+
+    /// Changes the record, and has the superblock written if that made a difference.
+    pub(in crate::replica) fn update_disk_record(&mut self, volume: usize, change: impl FnOnce(&mut DiskRecord)) {
+        let before = self.volumes[volume].record.record;
+        change(&mut self.volumes[volume].record.record);
+        if self.volumes[volume].record.record != before {
+            self.write_disk_record(volume);
+        }
+    }
+
+    /// Has the superblock written for the sake of the record.
+    pub(in crate::replica) fn write_disk_record(&mut self, volume: usize) {
+        let state = &mut self.volumes[volume];
+        if let Some(version) = state.usable_disk().map(|disk| disk.writer.record_changed()) {
+            state.record.version = version;
+            self.stirred = true;
+        }
+    }
+
+    /// False while a change of the record is on its way to the disk.
+    pub(in crate::replica) fn is_disk_record_durable(&self, volume: usize) -> bool {
+        let state = &self.volumes[volume];
+        state.disk.as_ref().filter(|_| state.has_disk()).is_none_or(|disk| disk.writer.is_durable(state.record.version))
+    }
+
+    /// Sends the record for the peer to compare. Precedes every P_UUIDS.
+    pub(in crate::replica) fn send_record_for_comparison(&mut self, volume: usize, peer: usize) {
+        self.send_record_message(volume, peer, false);
+    }
+
+    fn record_message(&self, volume: usize, peer: usize) -> Option<RecordMessage> {
+        let tuple = self.own_tuple(volume, peer)?;
+        let RecordState { record, durable_counter, .. } = &self.volumes[volume].record;
+        let known = record.peer.unwrap_or_default();
+        Some(RecordMessage {
+            disk: record.own.id,
+            counter: *durable_counter,
+            peer_disk: known.id,
+            peer_counter: known.counter,
+            generation: tuple.current.0,
+            is_update: false,
+            is_consistent: self.volumes[volume].has_disk() && !tuple.inconsistent,
+            has_differences: record.differences != DifferenceState::None,
+        })
+    }
+
+    fn send_record_message(&mut self, volume: usize, peer: usize, is_update: bool) {
+        let Some(message) = self.record_message(volume, peer).filter(|_| self.has_extension(peer)) else { return };
+        self.peers[peer].volumes[volume].records.sent = Some(message);
+        self.send_extension(volume, peer, &Extension::Record(RecordMessage { is_update, ..message }));
+    }
+
+    pub(in crate::replica) fn on_record_message(&mut self, volume: usize, peer: usize, theirs: RecordMessage) {
+        self.peers[peer].volumes[volume].records.received = Some(theirs);
+        let view = self.view(volume, peer);
+        if view.disk <= DiskState::Negotiating {
+            return;
+        }
+        if theirs.is_update && view.conn >= ConnectionState::Connected {
+            let version = DiskVersion { id: theirs.disk, counter: theirs.counter };
+            self.update_disk_record(volume, |record| record.peer = Some(version));
+        }
+        if let Some(own) = self.record_message(volume, peer).filter(|_| view.conn < ConnectionState::Connected) {
+            let is_equal = GenerationId(own.generation).same_as(GenerationId(theirs.generation));
+            let is_only_stale_one =
+                stale_disk::staleness(&own, &theirs).is_some() && stale_disk::staleness(&theirs, &own).is_none();
+            // A peer in the in-sync set has every acknowledged write, unless this disk has been used alone since.
+            let is_behind =
+                self.are_both_in_sync_set(peer) && self.own_tuple(volume, peer).is_some_and(|it| it.bitmap.is_none());
+            self.volumes[volume].record.is_stale = (is_equal || is_behind) && is_only_stale_one && theirs.is_consistent;
+        }
+    }
+
+    fn are_both_in_sync_set(&self, peer: usize) -> bool {
+        self.expected.get(peer).is_some_and(|expected| expected.precedence == Precedence::NextHolder)
+    }
+
+    /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
+    /// not promote it until this has happened.
+    pub(in crate::replica) fn note_records_compared(&mut self, peer: usize) {
+        if self.are_both_in_sync_set(peer) && self.volumes.iter().all(|volume| !volume.record.is_stale) {
+            self.is_counted.get_or_insert(true);
+        }
+    }
+
+    /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
+    pub(in crate::replica) fn check_disk_records(
+        &mut self,
+        volume: usize,
+        peer: usize,
+        verdict: Verdict,
+        (own, theirs): (Tuple, Tuple),
+        (peer_role, peer_disk): (Role, DiskState),
+    ) -> Verdict {
+        let party = |record, tuple: Tuple, role, disk| Party {
+            record,
+            tuple,
+            is_inconsistent: disk == DiskState::Inconsistent || disk == DiskState::Negotiating && tuple.inconsistent,
+            is_serving: role == Role::Primary && disk != DiskState::Negotiating,
+        };
+        let records = &mut self.peers[peer].volumes[volume].records;
+        let finding = records.sent.zip(records.received).and_then(|(sent, received)| {
+            let own = party(sent, own, self.role, self.volumes[volume].disk_state);
+            stale_disk::judge(&own, &party(received, theirs, peer_role, peer_disk), verdict.strategy)
+        });
+        records.peer_staleness = finding.and_then(|finding| finding.peer);
+        let Some(finding) = finding else { return verdict };
+        let number = self.volumes[volume].settings.number;
+        let name = self.peers[peer].settings.name.clone();
+        for (staleness, node) in [(finding.own, "this node"), (finding.peer, name.as_str())] {
+            let cause = match staleness {
+                Some(Staleness::Reverted) => "is an older image of itself (was a snapshot or a backup restored?)",
+                Some(Staleness::Replaced) => "is not the one that was last replicated with (was it replaced?)",
+                None => continue,
+            };
+            self.log(
+                LogLevel::Warn,
+                format!("volume {number}: the disk of {node} {cause}; the bitmaps are not trusted"),
+            );
+        }
+        let keeps_direction = matches!(
+            (verdict.strategy, finding.strategy),
+            (Strategy::SourceBitmap | Strategy::SourceFull, Strategy::SourceFull)
+                | (Strategy::TargetBitmap | Strategy::TargetFull, Strategy::TargetFull)
+        );
+        Verdict { strategy: finding.strategy, repair: verdict.repair.filter(|_| keeps_direction), ..verdict }
+    }
+
+    /// The handshake has accepted the peer's disk: the bitmap refers to that disk from here on.
+    pub(in crate::replica) fn accept_peer_disk(&mut self, volume: usize, peer: usize, outcome: Outcome) {
+        let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].records;
+        let Some(theirs) = received else {
+            // DRBD or an older shimai: its disk cannot be recognized later.
+            return self.forget_peer_disk(volume);
+        };
+        let state = &mut self.volumes[volume].record;
+        (state.needs_raise, state.next_raise) = (true, self.now);
+        let is_other = match state.record.peer {
+            // Two Inconsistent disks are compared again when one is declared good.
+            Some(known) => known.id != theirs.disk && (outcome != Outcome::NoSync || theirs.is_consistent),
+            // Otherwise the peer's first update is awaited, which proves that the peer has stored our id.
+            None => outcome == Outcome::Source { full: true },
+        };
+        if is_other {
+            // A replaced disk stays stale until it has raised its counter, which it does as the target of the resync.
+            let counter = theirs.counter.saturating_add(u64::from(peer_staleness.is_some()));
+            self.update_disk_record(volume, |record| record.peer = Some(DiskVersion { id: theirs.disk, counter }));
+        }
+    }
+
+    /// Any disk is accepted as the peer's at the next handshake.
+    pub(in crate::replica) fn forget_peer_disk(&mut self, volume: usize) {
+        // No write of its own: the record goes out with the superblock that the handshake or the command writes.
+        self.volumes[volume].record.record.peer = None;
+    }
+
+    /// Called after each event.
+    pub(in crate::replica) fn settle_disk_record(&mut self, volume: usize, peer: usize) {
+        if !self.volumes[volume].has_disk() {
+            return;
+        }
+        if std::mem::take(&mut self.volumes[volume].record.is_new) {
+            self.infer_differences(volume, peer);
+        }
+        if self.volumes[volume].record.is_stale {
+            self.invalidate_stale_disk(volume, peer);
+        }
+        let RecordState { raised_in, needs_raise, next_raise, .. } = self.volumes[volume].record;
+        match (raised_in, &self.peers[peer].volumes[volume].records.received) {
+            (Some(version), _) => self.report_counter(volume, peer, version),
+            (None, Some(theirs)) if needs_raise && next_raise <= self.now => self.raise_counter(volume, peer, *theirs),
+            (None, _) => {}
+        }
+    }
+
+    /// Whether the disks are equal, or a resync is making them equal.
+    fn is_replicating(&self, volume: usize, peer: usize) -> bool {
+        use ConnectionState as C;
+        let view = self.view(volume, peer);
+        let is_in_sync = (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate);
+        (view.conn == C::Connected || is_verify(view.conn)) && is_in_sync
+            || matches!(view.conn, C::SyncSource | C::SyncTarget | C::PausedSyncS | C::PausedSyncT)
+    }
+
+    fn raise_counter(&mut self, volume: usize, peer: usize, theirs: RecordMessage) {
+        if !self.is_replicating(volume, peer) {
+            return;
+        }
+        self.update_disk_record(volume, |record| {
+            // A reverted disk continues above every counter that it has ever reported.
+            let reported = if theirs.peer_disk == record.own.id { theirs.peer_counter } else { 0 };
+            record.own.counter = record.own.counter.max(reported).saturating_add(1);
+        });
+        let state = &mut self.volumes[volume].record;
+        (state.raised_in, state.needs_raise, state.next_raise) =
+            (Some(state.version), false, self.now + RAISE_INTERVAL);
+    }
+
+    fn report_counter(&mut self, volume: usize, peer: usize, version: u64) {
+        let state = &mut self.volumes[volume];
+        if state.disk.as_ref().is_some_and(|disk| disk.writer.is_durable(version)) {
+            (state.record.raised_in, state.record.durable_counter) = (None, state.record.record.own.counter);
+            if self.is_replicating(volume, peer) {
+                self.send_record_message(volume, peer, true);
+            }
+        }
+    }
+
+    /// The cluster manager delays a resync between two Secondaries until it has promoted one, and it could choose the stale one.
+    /// So a stale disk whose handshake has ended without a resync makes itself Inconsistent.
+    fn invalidate_stale_disk(&mut self, volume: usize, peer: usize) {
+        let is_candidate = self.role == Role::Secondary && self.volumes[volume].disk_state > DiskState::Inconsistent;
+        if !is_candidate || !self.door.is_managed() {
+            self.volumes[volume].record.is_stale = false;
+        } else if self.peers[peer].link().is_none() && self.commands.promotion.is_none() {
+            self.volumes[volume].record.is_stale = false;
+            let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
+            let sentence = format!("volume {number}: this disk lacks writes that {name} has; it needs a full resync");
+            self.log(LogLevel::Warn, sentence);
+            self.need_full_sync(volume, peer);
+            self.set_all_bits(volume, peer);
+            self.set_disk_state(volume, DiskState::Inconsistent);
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Commits state changes and performs their side effects, whatever their origin.
+//!
+//! Every change of role, disk or connection state goes through here. It is logged once, updates the superblock's flags,
+//! starts a new generation if an up-to-date replica was lost, and is sent to the peer where relevant.
+
+use super::{Origin, Rules, View, transition};
+use crate::control::refusal::StateRefusal;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::verify::is_verify;
+use crate::wire::framing::Stream;
+use crate::wire::packet::Packet;
+
+/// The inputs from which the superblock's flags are computed.
+pub(in crate::replica) struct FlagFacts {
+    /// True if this node is Primary, or a diskless Primary peer may be writing to this disk.
+    pub(in crate::replica) primary_here: bool,
+    /// Per peer: its node ID, whether it is connected, and whether its disk is Outdated or Inconsistent.
+    pub(in crate::replica) peers: Vec<(usize, bool, bool)>,
+}
+
+impl Resource {
+    /// The combined local and peer state of a volume, for one peer.
+    #[inline]
+    pub(in crate::replica) fn view(&self, volume: usize, peer: usize) -> View {
+        let towards = &self.peers[peer];
+        let at = &towards.volumes[volume];
+        let conn = if towards.conn < ConnectionState::WfReportParams { towards.conn } else { at.conn };
+        View {
+            role: self.role,
+            peer: towards.role,
+            conn,
+            disk: self.volumes[volume].disk_state,
+            pdsk: at.pdsk,
+            user_isp: at.user_isp,
+            peer_isp: at.peer_isp,
+            aftr_isp: at.aftr_isp,
+            susp: self.suspended,
+            susp_nod: self.suspended_no_data,
+            susp_fen: self.door.is_frozen(),
+        }
+    }
+
+    pub(in crate::replica) fn rules(&self, volume: usize) -> Rules {
+        let may_wait = self.settings.suspend_without_data || self.rejoin_deadline().is_some();
+        Rules {
+            allow_two_primaries: (0..self.peers.len()).all(|peer| self.allows_two_primaries(peer)),
+            openers: self.volumes[volume].openers,
+            // No data can arrive after the tenure ends, and I/O waiting for it would keep this node Primary.
+            suspend_without_data: may_wait && !self.door.is_over(),
+            fencing: self.fencing_rule(volume),
+            other_volume_peer_primary: false,
+            differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].sync_added),
+            uses_last_disk: (0..self.peers.len()).any(|peer| self.exchanges_last_disk(peer)),
+        }
+    }
+
+    /// Changes a volume's state for one peer, if the state rules allow it.
+    pub(in crate::replica) fn change(
+        &mut self,
+        volume: usize,
+        peer: usize,
+        new: View,
+        origin: Origin,
+    ) -> Result<(), StateRefusal> {
+        let old = self.view(volume, peer);
+        let new = transition(old, new, self.rules(volume), origin)?;
+        if new != old {
+            self.commit(volume, peer, old, new);
+        }
+        Ok(())
+    }
+
+    /// Applies a state change that has already happened, as opposed to a requested one. An invalid state is logged and
+    /// ignored.
+    pub(in crate::replica) fn change_fact(&mut self, volume: usize, peer: usize, new: View) {
+        if let Err(refusal) = self.change(volume, peer, new, Origin::Fact) {
+            self.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}"));
+        }
+    }
+
+    fn commit(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        if (old.role, old.disk) != (new.role, new.disk) {
+            self.mark_kept(peer);
+        }
+        self.log_change(volume, peer, old, new);
+        // Roles belong to the resource, so the other volumes change too.
+        let shared = old.role != new.role || old.peer != new.peer;
+        let others: Vec<(usize, View)> = (0..self.volumes.len())
+            .filter(|other| shared && *other != volume)
+            .map(|other| (other, self.view(other, peer)))
+            .collect();
+        self.role = new.role;
+        if new.susp_nod != old.susp_nod {
+            // This flag is also resource-wide. A volume that does not change it may have a stale value and must not
+            // overwrite it.
+            self.suspended_no_data = new.susp_nod;
+        }
+        if new.susp_fen && !old.susp_fen {
+            self.freeze_for_fencing(peer);
+        }
+        let towards = &mut self.peers[peer];
+        towards.role = new.peer;
+        if new.conn >= ConnectionState::WfReportParams {
+            towards.volumes[volume].conn = new.conn;
+        } else {
+            towards.conn = new.conn;
+        }
+        let at = &mut towards.volumes[volume];
+        if old.conn == ConnectionState::WfSyncUuid && new.conn != ConnectionState::WfSyncUuid {
+            at.sync_added = false;
+        }
+        at.pdsk = new.pdsk;
+        at.user_isp = new.user_isp;
+        at.peer_isp = new.peer_isp;
+        at.aftr_isp = new.aftr_isp;
+        self.volumes[volume].disk_state = new.disk;
+        self.after_change(volume, peer, old, new);
+        for (other, before) in others {
+            let after = self.view(other, peer);
+            if after != before {
+                self.after_change(other, peer, before, after);
+            }
+        }
+    }
+
+    fn log_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        let states = [
+            ("role", old.role.name(), new.role.name()),
+            ("peer role", old.peer.name(), new.peer.name()),
+            ("connection", old.conn.name(), new.conn.name()),
+            ("disk", old.disk.name(), new.disk.name()),
+            ("peer disk", old.pdsk.name(), new.pdsk.name()),
+        ];
+        let changes = states.into_iter().filter(|(_, old, new)| old != new);
+        let parts: Vec<_> = changes.map(|(what, old, new)| [what, ": ", old, " -> ", new].concat()).collect();
+        if !parts.is_empty() {
+            let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
+            self.log(LogLevel::Info, format!("volume {number}, peer {name}: {}", parts.join(", ")));
+        }
+    }
+
+    fn after_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        self.settle_crashed_primary(volume, peer, new);
+        let flags_change = (old.role, old.disk, old.pdsk) != (new.role, new.disk, new.pdsk)
+            || (old.peer != new.peer && new.pdsk < DiskState::Inconsistent)
+            || (old.conn > ConnectionState::WfReportParams) != (new.conn > ConnectionState::WfReportParams);
+        if flags_change && new.disk >= DiskState::Inconsistent {
+            self.superblock_changed(volume);
+        }
+        if new.disk == DiskState::UpToDate && (old.disk, old.role) != (new.disk, new.role) {
+            // A resync has supplied the missing writes, or a role change lets new applications start from this disk's
+            // data.
+            self.volumes[volume].left_behind = false;
+        }
+        let went_ahead = &mut self.peers[peer].volumes[volume].went_ahead;
+        let is_uncompared = new.conn == ConnectionState::Connected && new.disk < DiskState::Inconsistent;
+        *went_ahead = new.conn == ConnectionState::Ahead || (*went_ahead && is_uncompared);
+        self.notice_own_loss(old, new);
+        let disk_went = old.pdsk == DiskState::UpToDate && new.pdsk <= DiskState::Inconsistent;
+        if disk_went
+            && (new.conn, new.peer, new.disk) == (ConnectionState::Connected, Role::Primary, DiskState::UpToDate)
+        {
+            self.count_as_changed(volume, peer);
+        }
+        self.generation_after_change(volume, peer, old, new);
+        let both_inconsistent = old.disk == DiskState::Inconsistent && old.pdsk == DiskState::Inconsistent;
+        if both_inconsistent && new.disk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate {
+            self.peers[peer].volumes[volume].consider_resync = true;
+        }
+        self.tell_state(volume, peer, old, new);
+        if is_verify(old.conn) && old.conn != new.conn {
+            self.leave_verify(volume, peer);
+        }
+        let aborted = old.conn > ConnectionState::Connected && new.conn == ConnectionState::Connected;
+        if aborted && (new.disk <= DiskState::Failed || new.pdsk <= DiskState::Failed) {
+            self.peers[peer].volumes[volume].gave_up_resync = true;
+            self.give_up_resync(volume, peer);
+        }
+        if old.conn == ConnectionState::WfBitMapT && new.conn == ConnectionState::Connected {
+            // Other volumes may have waited for this volume's undo snapshot.
+            self.answer_bitmaps(peer);
+        }
+        if old.pdsk >= DiskState::Inconsistent && new.pdsk < DiskState::Inconsistent {
+            self.peer_lacks_disk_to_resize(volume, peer);
+            self.mark_unacknowledged(volume, peer);
+        }
+        self.pause_changed(volume, peer, old, new);
+        if old.susp_nod && !new.susp_nod {
+            self.release_frozen(volume);
+        }
+        self.thaw_with_data();
+        self.tell_degraded_primary(volume, peer, old, new);
+    }
+
+    /// True if every volume has an UpToDate disk, locally or on a connected peer.
+    pub(in crate::replica) fn reaches_all_data(&self) -> bool {
+        (0..self.volumes.len()).all(|volume| {
+            (0..self.peers.len()).any(|peer| {
+                let view = self.view(volume, peer);
+                let remote = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
+                view.disk == DiskState::UpToDate || remote
+            })
+        })
+    }
+
+    /// Resumes I/O that was suspended for lack of data, once all data is reachable again.
+    fn thaw_with_data(&mut self) {
+        if !(self.suspended_no_data || self.rejoin.is_some()) || !self.reaches_all_data() {
+            return;
+        }
+        self.rejoin = None;
+        if std::mem::take(&mut self.suspended_no_data) {
+            self.log(LogLevel::Info, "UpToDate data is reachable again: I/O resumes");
+            (0..self.volumes.len()).for_each(|volume| self.release_frozen(volume));
+        }
+    }
+
+    /// Clears the crashed-Primary flag once both disks are UpToDate and no block is out of sync. A transient state
+    /// while the peer detaches must not clear it.
+    fn settle_crashed_primary(&mut self, volume: usize, peer: usize, new: View) {
+        let both = new.disk == DiskState::UpToDate && new.pdsk == DiskState::UpToDate;
+        if both
+            && self.bits_left(volume, peer) == 0
+            && let Some(disk) = &mut self.volumes[volume].disk
+        {
+            disk.crashed_primary = false;
+        }
+    }
+
+    /// Sends P_STATE after a change that the peer cannot infer by itself.
+    fn tell_state(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        if new.conn < ConnectionState::Connected {
+            return;
+        }
+        let disk_went = old.disk != new.disk
+            && (matches!(new.disk, DiskState::Failed | DiskState::Diskless)
+                || (old.disk == DiskState::UpToDate && new.disk == DiskState::Inconsistent));
+        let handshake_decided = old.conn < ConnectionState::Connected;
+        let pause = (old.user_isp, old.aftr_isp) != (new.user_isp, new.aftr_isp);
+        let verified = old.conn == ConnectionState::VerifyS && old.conn != new.conn && self.may_stop_early(peer);
+        let pulled_ahead = old.conn != new.conn && new.conn == ConnectionState::Ahead;
+        if disk_went || handshake_decided || pause || verified || pulled_ahead || old.role != new.role {
+            self.send_state(volume, peer);
+        }
+    }
+
+    /// Sends P_STATE for all volumes but the first after a role change. The role is per resource, so only the first
+    /// volume sees it change, but the peer expects a packet per volume.
+    pub(in crate::replica) fn tell_role_of_further_volumes(&mut self) {
+        for volume in 1..self.volumes.len() {
+            for peer in 0..self.peers.len() {
+                if self.view(volume, peer).conn >= ConnectionState::Connected {
+                    self.send_state(volume, peer);
+                }
+            }
+        }
+    }
+
+    /// Sends the current state as P_STATE.
+    pub(in crate::replica) fn send_state(&mut self, volume: usize, peer: usize) {
+        self.send_last_disk(volume, peer);
+        let word = self.view(volume, peer).word();
+        self.send(peer, Stream::Data, volume, &Packet::State(word));
+    }
+
+    /// Sets the local disk state, for every peer, or directly if there is none.
+    pub(in crate::replica) fn set_disk_state(&mut self, volume: usize, disk: DiskState) {
+        if self.peers.is_empty() {
+            self.volumes[volume].disk_state = disk;
+            return;
+        }
+        for peer in 0..self.peers.len() {
+            let view = View { disk, ..self.view(volume, peer) };
+            self.change_fact(volume, peer, view);
+        }
+    }
+
+    /// Sets a connection state below Connected for all volumes.
+    pub(in crate::replica) fn set_connection(&mut self, peer: usize, conn: ConnectionState) {
+        self.set_connection_with(peer, conn, false);
+    }
+
+    /// Like `set_connection`. `peer_is_old` also outdates the peer's disks, as agreed when it disconnected.
+    pub(in crate::replica) fn set_connection_with(&mut self, peer: usize, conn: ConnectionState, peer_is_old: bool) {
+        let old: Vec<View> = (0..self.volumes.len()).map(|volume| self.view(volume, peer)).collect();
+        self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
+        for (volume, old) in old.into_iter().enumerate() {
+            let left = if peer_is_old { old.with_old_peer() } else { old };
+            let new = transition(old, View { conn, ..left }, self.rules(volume), Origin::Fact);
+            match new {
+                Ok(new) if new != old => self.commit(volume, peer, old, new),
+                Ok(_) => {}
+                Err(refusal) => self.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}")),
+            }
+        }
+        self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
+        if conn < ConnectionState::WfReportParams {
+            self.peers[peer].role = Role::Unknown;
+        }
+    }
+
+    /// Collects the inputs for the superblock's flags.
+    pub(in crate::replica) fn flag_facts(&self, volume: usize) -> FlagFacts {
+        let views = (0..self.peers.len()).map(|peer| self.view(volume, peer));
+        let diskless_primary =
+            views.clone().any(|view| view.pdsk < DiskState::Inconsistent && view.peer == Role::Primary);
+        let peers = views
+            .enumerate()
+            .map(|(peer, view)| {
+                let outdated = (DiskState::Inconsistent..=DiskState::Outdated).contains(&view.pdsk);
+                let connected = view.conn > ConnectionState::WfReportParams;
+                (self.peers[peer].settings.node_id.index(), connected, outdated)
+            })
+            .collect();
+        FlagFacts { primary_here: self.role == Role::Primary || diskless_primary, peers }
+    }
+
+    /// Requests a superblock write and runs `then` once it is durable. Without a disk nothing is written, and a waiting
+    /// command gets a reply saying so.
+    pub(in crate::replica) fn after_superblock(&mut self, volume: usize, then: Then) {
+        self.superblock_changed(volume);
+        match self.volumes[volume].disk.is_some() {
+            true => self.volumes[volume].after_superblock(then),
+            false => self.do_without_disk(then),
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! DRBD-style fencing of a peer that is unreachable and may be in use.
+//!
+//! ```text
+//! Primary loses it ─▶ (resource-and-stonith: replies and requests freeze) ─▶ fence-peer ─┬─▶ peer Outdated ─▶ new generation ─▶ thaw
+//!                                                                                        └─▶ unknown: no change
+//! promotion alone  ─▶ fence-peer ─▶ peer Outdated ─▶ role
+//! frozen, and the peer returns ─▶ local bits apply: it becomes target ─▶ new generation ─▶ thaw ─▶ resync, now or later
+//! ```
+//!
+//! Exit codes and policies are DRBD 8.4's. No generation starts while replies are frozen, so if the peer fences this
+//! node meanwhile, its data is newer rather than diverged. If the peer returns, frozen replies are released once it has
+//! accepted being the target, which outdates its disk, and this node has a generation that the peer lacks. They do not
+//! wait for the resync to start.
+//!
+//! `state` decides which states are allowed, and `engine` runs the handlers.
+
+use super::generations::has_contents;
+use super::{Origin, View};
+use crate::control::status::Parting;
+use crate::metadata::flags::{DeviceFlags, PeerFlags};
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::admin::handler::{Handler, exit_words};
+use crate::replica::connection::link::Phase;
+use crate::replica::settings::Fencing;
+
+/// The meaning of a `fence-peer` exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The peer's disk is in this state at best.
+    Peer(DiskState),
+    /// The peer is Primary, so the local disk is outdated.
+    Own,
+    /// No usable information.
+    Nothing,
+}
+
+/// Maps a `fence-peer` exit code to its verdict and log text. `None` means that the handler is broken. `is_good` is
+/// true if a local disk is UpToDate.
+fn judge(exit: Option<u8>, is_good: bool) -> Option<(Verdict, &'static str)> {
+    Some(match exit? {
+        3 => (Verdict::Peer(DiskState::Inconsistent), "peer is inconsistent or worse"),
+        4 => (Verdict::Peer(DiskState::Outdated), "peer was fenced"),
+        // This node has started its own generation, or will.
+        5 if is_good => (Verdict::Peer(DiskState::Outdated), "peer is unreachable, assumed to be dead"),
+        5 => (Verdict::Nothing, "peer unreachable, doing nothing since disk != UpToDate"),
+        6 => (Verdict::Own, "peer is active"),
+        7 => (Verdict::Peer(DiskState::Outdated), "peer was stonithed"),
+        _ => return None,
+    })
+}
+
+impl Resource {
+    /// The strictest fencing policy of all peers, for the state rules. A volume without a disk gets `dont-care`.
+    pub(in crate::replica) fn fencing_rule(&self, volume: usize) -> Fencing {
+        let policies = self.peers.iter().map(|peer| peer.settings.fencing);
+        policies.max().filter(|_| self.volumes[volume].disk_state >= DiskState::Inconsistent).unwrap_or_default()
+    }
+
+    /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
+    /// UpToDate.
+    pub(in crate::replica) fn needs_fence(&self, volume: usize) -> bool {
+        let awaits_record = self.door.is_managed() && self.role == Role::Secondary && self.is_counted.is_none();
+        awaits_record
+            || (0..self.peers.len())
+                .any(|peer| self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_old(volume, peer))
+    }
+
+    /// True if the local metadata records the peer's disk as outdated.
+    fn was_peer_old(&self, volume: usize, peer: usize) -> bool {
+        let index = self.generation_index(volume, peer);
+        let disk = self.volumes[volume].disk.as_ref();
+        disk.is_some_and(|disk| disk.superblock.peer_flag(index, PeerFlags::OUTDATED))
+    }
+
+    /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
+    pub(in crate::replica) fn recall_parting(&mut self, volume: usize) {
+        for peer in 0..self.peers.len() {
+            self.peers[peer].volumes[volume].parting = self.parting(volume, peer);
+        }
+    }
+
+    fn parting(&self, volume: usize, peer: usize) -> Parting {
+        let index = self.generation_index(volume, peer);
+        let crashed_alone = self.volumes[volume].disk.as_ref().is_some_and(|disk| {
+            let was_connected = disk.superblock.peer_flag(index, PeerFlags::CONNECTED);
+            disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND) && !was_connected
+        });
+        match self.was_peer_old(volume, peer) {
+            true => Parting::PeerOutdated,
+            // A Primary that attaches a disk has not crashed.
+            false if crashed_alone && self.role != Role::Primary => Parting::Alone,
+            false => Parting::Ordinary,
+        }
+    }
+
+    /// With a fencing policy, restores an absent peer's Outdated state from the metadata of a newly attached disk.
+    pub(in crate::replica) fn recall_old_peers(&mut self, volume: usize) {
+        for peer in 0..self.peers.len() {
+            let view = self.view(volume, peer);
+            let is_unknown = view.conn < ConnectionState::WfReportParams && view.pdsk == DiskState::Unknown;
+            let has_policy = self.peers[peer].settings.fencing != Fencing::DontCare;
+            if is_unknown && has_policy && self.was_peer_old(volume, peer) {
+                self.change_fact(volume, peer, View { pdsk: DiskState::Outdated, ..view });
+            }
+        }
+    }
+
+    /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
+    pub(in crate::replica) fn freeze_for_fencing(&mut self, peer: usize) {
+        if !self.door.is_frozen() {
+            self.door.freeze(true);
+            let name = self.peers[peer].settings.name.clone();
+            self.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
+        }
+    }
+
+    /// Starts fencing after a link has ended, if this node is Primary and the peer's disk state is unknown.
+    pub(in crate::replica) fn fence_lost_peer(&mut self, peer: usize) {
+        let is_lost = |volume: usize| self.view(volume, peer).pdsk >= DiskState::Unknown;
+        if self.role == Role::Primary && (0..self.volumes.len()).any(is_lost) {
+            self.begin_fence(peer);
+        }
+    }
+
+    /// Runs `fence-peer` unless it is already running. Under a cluster manager, reports the lost replica instead.
+    pub(in crate::replica) fn begin_fence(&mut self, peer: usize) {
+        let is_asked = self.door.is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
+        if self.peers[peer].fence.is_some() || !is_asked {
+            return;
+        }
+        if self.door.is_managed() {
+            if !self.tell_loss(peer) {
+                self.on_struck_off(peer);
+            }
+            return;
+        }
+        if self.volumes.iter().all(|volume| volume.disk_state < DiskState::Consistent) {
+            self.log(LogLevel::Warn, "Not fencing peer, I'm not even Consistent myself.");
+            return self.thaw("this node has no usable data to continue with");
+        }
+        self.peers[peer].fence = self.run_handler(Handler::FencePeer, None, Some(peer));
+        if self.peers[peer].fence.is_none() {
+            let name = self.peers[peer].settings.name.clone();
+            self.log(LogLevel::Error, format!("{name} cannot be fenced: no fence-peer handler is configured"));
+            self.peers[peer].fence_words = Some("no fence-peer handler is configured".into());
+        }
+    }
+
+    /// Applies the result of `fence-peer`. Called only if the peer has not reconnected since the handler started.
+    pub(in crate::replica) fn on_fence_ended(&mut self, peer: usize, exit: Option<u8>) {
+        self.end_silent_handshake(peer);
+        self.peers[peer].fence = None;
+        self.stirred = true;
+        let is_good = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
+        let ended = exit_words(exit);
+        self.peers[peer].fence_words = Some(format!("the fence-peer handler {ended}"));
+        let Some((verdict, words)) = judge(exit, is_good) else {
+            return self.log(LogLevel::Error, format!("fence-peer helper broken: it {ended}"));
+        };
+        self.log(LogLevel::Info, format!("fence-peer helper {ended} ({words})"));
+        if exit == Some(7) && self.peers[peer].settings.fencing != Fencing::ResourceAndStonith {
+            self.log(LogLevel::Error, "fence-peer returned 7, and fencing is not resource-and-stonith");
+        }
+        self.follow_verdict(peer, verdict);
+    }
+
+    /// Handles the removal of the peer from the in-sync set: its disk is Outdated while it is disconnected.
+    pub(in crate::replica) fn on_struck_off(&mut self, peer: usize) {
+        self.stop_keeping(peer);
+        let was_told = std::mem::take(&mut self.peers[peer].loss_told);
+        self.stirred = true;
+        if was_told && (0..self.volumes.len()).any(|volume| self.begins_without_handshake(volume, peer)) {
+            // The peer was only about to join the in-sync set, so the cluster log did not advance, which would have
+            // ended the connection.
+            self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "the peer's copy has left the in-sync set, and can be resynced",
+            );
+        }
+        if self.peers[peer].link().is_none() {
+            self.follow_verdict(peer, Verdict::Peer(DiskState::Outdated));
+        }
+    }
+
+    fn follow_verdict(&mut self, peer: usize, verdict: Verdict) {
+        for volume in 0..self.volumes.len() {
+            let view = self.view(volume, peer);
+            let new = match verdict {
+                // The disk was attached on a Primary and has waited for this verdict, as a promotion would.
+                Verdict::Peer(pdsk) if (view.role, view.disk) == (Role::Primary, DiskState::Consistent) => {
+                    View { disk: DiskState::UpToDate, pdsk: view.pdsk.min(pdsk), ..view }
+                }
+                Verdict::Peer(pdsk) => View { pdsk: view.pdsk.min(pdsk), ..view },
+                Verdict::Own => View { disk: view.disk.min(DiskState::Outdated), ..view },
+                Verdict::Nothing => view,
+            };
+            if let Err(refusal) = self.change(volume, peer, new, Origin::Wish) {
+                let number = self.volumes[volume].settings.number;
+                self.log(
+                    LogLevel::Warn,
+                    format!("volume {number}: cannot apply the result of fencing the peer: {refusal}"),
+                );
+            }
+        }
+    }
+
+    /// Drops a link whose handshake is unfinished. A hung peer's kernel still accepts connections, so such a peer does
+    /// not count as back, and must delay neither the `fence-peer` result nor an operator.
+    pub(in crate::replica) fn end_silent_handshake(&mut self, peer: usize) {
+        if self.peers[peer].link().is_some_and(|link| !matches!(link.phase, Phase::Up)) {
+            let reason = "the peer accepted the connection but did not send its state";
+            self.lose_connection(peer, ConnectionState::Timeout, reason);
+        }
+    }
+
+    /// Thaws I/O once the peer is known to be fenced or back. Called after each event.
+    pub(in crate::replica) fn settle_fencing(&mut self) {
+        if !self.door.is_frozen() || self.awaits_manager() {
+            return;
+        }
+        if self.door.is_managed() {
+            return self.thaw("every in-sync copy has all acknowledged writes");
+        }
+        let pairs = || (0..self.peers.len()).flat_map(|peer| (0..self.volumes.len()).map(move |volume| (volume, peer)));
+        if pairs().all(|(volume, peer)| self.view(volume, peer).pdsk <= DiskState::Outdated && self.is_away(peer)) {
+            return self.thaw("the peer is not in use");
+        }
+        if pairs().all(|(volume, peer)| self.is_followed_again(volume, peer)) {
+            self.thaw("the peer is back");
+        }
+    }
+
+    fn is_away(&self, peer: usize) -> bool {
+        self.peers[peer].link().is_none()
+    }
+
+    /// True if the peer is connected again and either lacks nothing, or its own superblock shows that it lacks data.
+    fn is_followed_again(&self, volume: usize, peer: usize) -> bool {
+        let (view, at) = (self.view(volume, peer), &self.peers[peer].volumes[volume]);
+        let is_settled = view.conn == ConnectionState::Connected || !at.target_may_be_done;
+        view.conn >= ConnectionState::Connected && (is_settled || !at.generation_due)
+    }
+
+    /// Ends a fencing freeze. Volumes that continue without the peer first start a new generation, and their replies
+    /// wait until it is durable.
+    pub(in crate::replica) fn thaw(&mut self, why: &str) {
+        if !self.door.is_frozen() {
+            return;
+        }
+        (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
+        self.door.freeze(false);
+        self.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
+        for peer in 0..self.peers.len() {
+            for volume in 0..self.volumes.len() {
+                let is_due = std::mem::take(&mut self.peers[peer].volumes[volume].generation_due);
+                let view = self.view(volume, peer);
+                let is_followed = view.conn >= ConnectionState::Connected && has_contents(view.pdsk);
+                if is_due && !is_followed && view.disk == DiskState::UpToDate {
+                    self.go_on_alone(volume, peer);
+                }
+            }
+        }
+        (0..self.volumes.len()).for_each(|volume| self.release_frozen(volume));
+        self.stirred = true;
+    }
+
+    /// Thaws a frozen Primary that is being demoted. A volume without out-of-sync blocks needs no new generation.
+    pub(in crate::replica) fn thaw_for_demotion(&mut self) {
+        for peer in 0..self.peers.len() {
+            for volume in 0..self.volumes.len() {
+                let has_written = self.bits_left(volume, peer) > 0;
+                self.peers[peer].volumes[volume].generation_due &= has_written;
+            }
+        }
+        self.thaw("this node is being demoted");
+    }
+
+    /// Runs `unfence-peer` on the source after a resync, if all disks on both nodes are UpToDate.
+    pub(in crate::replica) fn tell_unfenced(&mut self, peer: usize) {
+        let is_good = |volume: usize| {
+            let view = self.view(volume, peer);
+            view.disk == DiskState::UpToDate && view.pdsk == DiskState::UpToDate
+        };
+        if self.peers[peer].settings.fencing != Fencing::DontCare && (0..self.volumes.len()).all(is_good) {
+            self.run_handler(Handler::UnfencePeer, None, Some(peer));
+        }
+    }
+
+    /// Runs `pri-on-incon-degr` when a Primary has just lost its last UpToDate disk.
+    pub(in crate::replica) fn tell_degraded_primary(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        let has_none = |view: View| {
+            view.role == Role::Primary && view.disk < DiskState::UpToDate && view.pdsk < DiskState::UpToDate
+        };
+        if has_none(new) && !has_none(old) {
+            self.run_handler(Handler::PriOnInconDegr, Some(volume), Some(peer));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exit_codes_mean_what_they_mean_to_drbd() {
+        use DiskState::{Inconsistent, Outdated};
+        for (exit, is_good, expected) in [
+            (Some(3), false, Some(Verdict::Peer(Inconsistent))),
+            (Some(4), false, Some(Verdict::Peer(Outdated))),
+            (Some(5), true, Some(Verdict::Peer(Outdated))),
+            (Some(5), false, Some(Verdict::Nothing)),
+            (Some(6), true, Some(Verdict::Own)),
+            (Some(7), false, Some(Verdict::Peer(Outdated))),
+            (Some(0), true, None),
+            (Some(20), true, None),
+            (None, true, None),
+        ] {
+            assert_eq!(judge(exit, is_good).map(|(verdict, _)| verdict), expected, "{exit:?} {is_good}");
+        }
+    }
+}

@@ -1,0 +1,569 @@
+//! Decides when this node starts a new data generation, and notifies the peer.
+//!
+//! As in DRBD 8.4, a generation starts at once when the peer's good data is lost while either node is Primary, when a
+//! node becomes Primary without a good peer, and when a diskless peer becomes Primary. The order is fixed: freeze
+//! replies, ask the reply gate, make the new UUID durable, release replies.
+
+use std::time::Duration;
+
+use super::View;
+use crate::control::status::Parting;
+use crate::generation::{self, HistoryRules, Tuple};
+use crate::metadata::layout::Format;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::lease::tenure::OnLoss;
+use crate::replica::verify::is_verify;
+use crate::wire::framing::Stream;
+use crate::wire::packet::{Packet, UuidFlags, Uuids};
+
+/// The timeout for a peer to start a new generation and report it.
+const NAMING_PATIENCE: Duration = Duration::from_secs(10);
+
+/// True if a disk in this state holds data that may have to be compared: it is attached, and neither Unknown nor
+/// Outdated.
+pub(in crate::replica) fn has_contents(disk: DiskState) -> bool {
+    disk >= DiskState::Inconsistent && !matches!(disk, DiskState::Unknown | DiskState::Outdated)
+}
+
+/// True if this state change takes the target away from a resync source, or makes the source go Ahead.
+fn lost_a_target(old: View, new: View) -> bool {
+    let source = matches!(old.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
+    let lost = new.conn < ConnectionState::Connected || new.pdsk <= DiskState::Failed;
+    source && (lost || new.conn == ConnectionState::Ahead)
+}
+
+impl Resource {
+    pub(in crate::replica) fn history_rules(&self, volume: usize) -> HistoryRules {
+        match self.volumes[volume].disk.as_ref().map(|disk| disk.superblock.format) {
+            Some(Format::V09) => HistoryRules::V09 { own: self.settings.node_id, in_step: 0 },
+            Some(Format::V08) | None => HistoryRules::V08,
+        }
+    }
+
+    /// The index of the peer's entry in the superblock's generation set.
+    pub(in crate::replica) fn generation_index(&self, volume: usize, peer: usize) -> usize {
+        let node = self.peers[peer].settings.node_id.index();
+        self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.peer_index(node))
+    }
+
+    pub(in crate::replica) fn generation_after_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
+        let somebody_writes = new.role == Role::Primary || new.peer == Role::Primary;
+        // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
+        // that yet.
+        let connected = ConnectionState::Connected;
+        let spoiled = (old.conn, new.conn) == (connected, connected)
+            && old.pdsk == DiskState::UpToDate
+            && new.pdsk == DiskState::Inconsistent;
+        // Until a resync has its UUID, an Inconsistent peer shares this node's generation like a good one.
+        let left = old.conn >= connected && new.conn < connected && has_contents(old.pdsk);
+        // The peer gets no further writes, and may lose this node before it catches up.
+        let pulled_ahead = new.conn == ConnectionState::Ahead && old.conn != new.conn;
+        let alone_with_data = (lost || left || spoiled || pulled_ahead) && somebody_writes;
+        // A disk becomes UpToDate on a Primary that replicates to no peer.
+        let nobody_follows = !has_contents(new.pdsk) || new.conn < ConnectionState::Connected;
+        let came_alone = new.role == Role::Primary && old.disk != DiskState::UpToDate && nobody_follows;
+        // A diskless Primary writes only to this disk, whether it was just promoted or reconnected as Primary. Its own
+        // former disk is outdated from now on.
+        let took_over = new.pdsk < DiskState::Inconsistent
+            && (old.peer != Role::Primary || old.conn < ConnectionState::Connected)
+            && new.peer == Role::Primary;
+        if old.disk >= DiskState::Inconsistent && new.disk <= DiskState::Failed {
+            self.expose(volume, peer, old.disk);
+        }
+        self.record_state_change(volume, peer, old, new);
+        if old.conn != new.conn {
+            self.peers[peer].volumes[volume].exchange_progress = self.now;
+        }
+        if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
+        {
+            self.wait_for_name_of_target(volume, peer);
+        }
+        if new.conn >= ConnectionState::Connected && new.pdsk <= DiskState::Failed {
+            // A peer without a disk starts no generation, so stop waiting.
+            let now = self.now;
+            self.volumes[volume].unnamed_until.iter_mut().for_each(|until| *until = now);
+        }
+        let gone = new.conn < ConnectionState::Connected || new.pdsk <= DiskState::Failed;
+        let current = |this: &Self| this.superblock(volume).map(|superblock| superblock.generations.current);
+        let before = current(self);
+        if old.conn >= ConnectionState::Connected && old.pdsk > DiskState::Failed && gone {
+            if old.conn == ConnectionState::StartingSyncS || self.peers[peer].volumes[volume].unheard_equal_start {
+                self.insist_on_bits(volume, peer);
+            }
+            self.take_back_unheard_start(volume, peer);
+        }
+        let was_linked = old.conn >= ConnectionState::Connected;
+        if was_linked != (new.conn >= ConnectionState::Connected) {
+            let may_be_read = was_linked && old.peer == Role::Primary && old.pdsk <= DiskState::Inconsistent;
+            self.peers[peer].volumes[volume].may_be_read_there = may_be_read;
+            // How this node last went down matters only until it reconnects.
+            self.peers[peer].volumes[volume].parting = Parting::Ordinary;
+        }
+        // A second generation right away would only push the target's out of the history.
+        if lost_a_target(old, new) && current(self) == before && !Mutant::KeepGenerationAfterTargetLoss.active() {
+            // The target may have finished unnoticed, regardless of the local bits, which may have been set since. It
+            // may then share the current generation, so this node must not write alone under it.
+            self.peers[peer].volumes[volume].target_may_be_done = true;
+            if new.role == Role::Primary {
+                match self.on_replica_lost(peer) {
+                    OnLoss::GoOn => self.begin_generation_after_sync(volume, peer),
+                    OnLoss::Wait => self.peers[peer].volumes[volume].generation_due = true,
+                }
+            }
+        }
+        // Check the state rather than the change: a second volume gets its role change through the first.
+        let only_disk = somebody_writes
+            && !has_contents(new.pdsk)
+            && (new.role == Role::Primary || new.conn >= ConnectionState::Connected);
+        // A resync target adopts the generation sent in the handshake, so start none before the resync ends.
+        let followed = new.conn > ConnectionState::Connected && new.conn < ConnectionState::Ahead;
+        let alone = (alone_with_data || came_alone || took_over || only_disk) && !followed;
+        if alone && new.disk == DiskState::UpToDate && !Mutant::NoGenerationAfterPeerLoss.active() {
+            self.go_on_alone(volume, peer);
+        }
+    }
+
+    /// Starts a new generation for writes that only this node will have. If the reply gate says to wait, marks it as
+    /// due instead.
+    pub(in crate::replica) fn go_on_alone(&mut self, volume: usize, peer: usize) {
+        match self.on_replica_lost(peer) {
+            OnLoss::GoOn => self.begin_generation_alone(volume, peer),
+            OnLoss::Wait => {
+                let is_due = self.needs_generation(volume, peer);
+                self.peers[peer].volumes[volume].generation_due |= is_due;
+            }
+        }
+    }
+
+    /// Starts a new generation when an in-sync peer fails a write. Its new disk state comes on the other stream,
+    /// possibly after the write is acknowledged and the local disk is lost.
+    pub(in crate::replica) fn part_from_refuser(&mut self, volume: usize, peer: usize) {
+        let view = self.view(volume, peer);
+        let is_in_step = view.conn == ConnectionState::Connected || is_verify(view.conn);
+        if is_in_step && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate) {
+            self.go_on_alone(volume, peer);
+        }
+    }
+
+    /// True if this node is starting a resync as source, and the target has not yet shown that its superblock has left
+    /// the shared generation.
+    pub(in crate::replica) fn target_may_be_equal(&self, volume: usize, peer: usize) -> bool {
+        use ConnectionState as C;
+        let conn = self.view(volume, peer).conn;
+        let is_source = matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS);
+        is_source && (self.needs_generation(volume, peer) || self.peers[peer].volumes[volume].unheard_equal_start)
+    }
+
+    /// True if the peer may hold the current generation as good data, so that writing alone needs a new one.
+    fn needs_generation(&self, volume: usize, peer: usize) -> bool {
+        let index = self.generation_index(volume, peer);
+        let disk = self.volumes[volume].disk.as_ref();
+        let counts = disk.is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
+        self.peers[peer].volumes[volume].target_may_be_done || !counts
+    }
+
+    /// Starts the generations deferred by a freeze, for a peer that ignores the bitmap between equal generations.
+    /// Returns true if any started: the connection must then end, so that the next handshake reports them.
+    pub(in crate::replica) fn begin_due_generations(&mut self, peer: usize) -> bool {
+        let due: Vec<usize> =
+            (0..self.volumes.len()).filter(|volume| self.peers[peer].volumes[*volume].generation_due).collect();
+        for volume in &due {
+            self.peers[peer].volumes[*volume].generation_due = false;
+            self.begin_generation_alone(*volume, peer);
+        }
+        !due.is_empty()
+    }
+
+    /// Calls `begin_due_generations` if the peer still has this volume's current generation.
+    pub(in crate::replica) fn begin_due_generations_if_equal(&mut self, volume: usize, peer: usize) -> bool {
+        self.has_same_generation(volume, peer) && self.begin_due_generations(peer)
+    }
+
+    /// True if the peer's last reported current generation equals the local one.
+    pub(in crate::replica) fn has_same_generation(&self, volume: usize, peer: usize) -> bool {
+        let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
+        own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current))
+    }
+
+    /// Records the generation that applications last saw (`exposed`) when the disk, previously in state `old`, is lost.
+    /// On a resync target that is the source's generation. If the current generation is not durable yet, no write was
+    /// acknowledged under it, so its parent is used.
+    fn expose(&mut self, volume: usize, peer: usize, old: DiskState) {
+        self.wait_for_name(volume, peer, old);
+        if old != DiskState::UpToDate {
+            return self.expose_other_than_disk(volume, peer);
+        }
+        let index = self.generation_index(volume, peer);
+        let theirs = self.peer_tuple(volume, peer);
+        let state = &mut self.volumes[volume];
+        let Some(disk) = state.disk.as_ref() else { return };
+        let generations = &disk.superblock.generations;
+        if let Some(theirs) = theirs.filter(|it| !it.bitmap.is_none() && it.bitmap.same_as(generations.current)) {
+            // The peer agreed to the detach and sent its new generation before this node read the agreement.
+            state.exposed = theirs.current;
+            return;
+        }
+        let pending = state.reply_gate.is_some_and(|version| !disk.writer.is_durable(version));
+        let parent = generations.bitmap[index];
+        let is_unnamed = pending && !parent.is_none();
+        state.exposed = if is_unnamed { parent } else { generations.current };
+        // The peer's disk will pass for the data that applications saw, although it lacks its unconfirmed writes.
+        let at = &self.peers[peer];
+        let lacks = disk.bitmap.count(disk.slot(at.settings.node_id.index())) > 0 && at.link().is_none();
+        if lacks && self.role == Role::Primary && (is_unnamed || at.volumes[volume].generation_due) {
+            self.note_missing(volume);
+        }
+    }
+
+    /// Sets the exposed generation after losing a disk that was not UpToDate and may not have recorded that. Uses the
+    /// peer's last generation, unless this node is disconnected and has started a successor of it.
+    fn expose_other_than_disk(&mut self, volume: usize, peer: usize) {
+        let theirs = self.peers[peer].volumes[volume].known_generation().unwrap_or_default();
+        let is_away = self.peer_tuple(volume, peer).is_none();
+        let own = self.own_tuple(volume, peer).filter(|own| is_away && !own.bitmap.is_none());
+        let state = &mut self.volumes[volume];
+        state.exposed = own.filter(|own| own.bitmap.same_as(theirs)).map_or(theirs, |own| own.current);
+        state.left_behind |= self.role == Role::Primary;
+    }
+
+    /// Holds back replies after a Primary loses its disk, until the peer has a new generation. New writes reach only
+    /// the peer, while the local superblock still claims equal data. If both nodes lost power now, the local disk would
+    /// win as that of a crashed Primary.
+    fn wait_for_name(&mut self, volume: usize, peer: usize, old: DiskState) {
+        let view = self.view(volume, peer);
+        let is_served = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
+        let begins_one = self.peer_tuple(volume, peer).is_some_and(|theirs| theirs.bitmap.is_none());
+        // A disk that failed a write may also fail to record that.
+        let says_good =
+            old == DiskState::UpToDate || (view.conn == ConnectionState::Connected && self.is_gated(volume));
+        if self.role == Role::Primary && says_good && is_served && begins_one {
+            self.volumes[volume].unnamed_until = Some(self.now + NAMING_PATIENCE);
+        }
+    }
+
+    /// Like `wait_for_name`, for a resync source that lost its disk and whose target turns out to have finished.
+    fn wait_for_name_of_target(&mut self, volume: usize, peer: usize) {
+        let exposed = self.volumes[volume].exposed;
+        let has_named = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
+        if self.role == Role::Primary && !self.peer_tuple(volume, peer).is_some_and(has_named) {
+            self.volumes[volume].unnamed_until = Some(self.now + NAMING_PATIENCE);
+        }
+    }
+
+    /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
+    pub(in crate::replica) fn stop_waiting_for_name(&mut self, volume: usize) {
+        if self.volumes[volume].unnamed_until.take().is_some() {
+            self.release_frozen(volume);
+        }
+    }
+
+    pub(in crate::replica) fn on_naming_timer(&mut self, volume: usize) {
+        if self.volumes[volume].unnamed_until.is_some_and(|until| until <= self.now) {
+            let number = self.volumes[volume].settings.number;
+            self.log(LogLevel::Warn, format!("volume {number}: the peer did not start a new generation for its disk"));
+            self.stop_waiting_for_name(volume);
+        }
+    }
+
+    /// Sets the crashed-Primary flag if blocks are out of sync. The disks may reconnect with equal generations and the
+    /// peer unaware of the pending resync, and then only a crashed Primary's bitmap is used.
+    fn insist_on_bits(&mut self, volume: usize, peer: usize) {
+        let differs = self.bits_left(volume, peer) > 0;
+        if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| differs) {
+            disk.crashed_primary = true;
+            self.superblock_changed(volume);
+        }
+    }
+
+    /// Cancels a resync between equal generations if the connection ends before the target shows that it has the resync
+    /// UUID. The target may still hold the current generation as good. The UUID moves to the history, and the ordinary
+    /// rules apply again.
+    pub(in crate::replica) fn take_back_unheard_start(&mut self, volume: usize, peer: usize) {
+        if !std::mem::take(&mut self.peers[peer].volumes[volume].unheard_equal_start) {
+            return;
+        }
+        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            generation::resync_finished_source(&mut disk.superblock.generations, index, rules);
+        }
+        self.superblock_changed(volume);
+        if self.role == Role::Primary {
+            match self.on_replica_lost(peer) {
+                OnLoss::GoOn => self.begin_generation_alone(volume, peer),
+                OnLoss::Wait => self.peers[peer].volumes[volume].generation_due = true,
+            }
+        }
+    }
+
+    /// Starts a new generation before continuing without the peer: always if the cluster manager has supplied one,
+    /// otherwise if the peer may have the current one.
+    pub(in crate::replica) fn begin_generation_alone(&mut self, volume: usize, peer: usize) {
+        if self.volumes[volume].given_generation.is_some() {
+            self.peers[peer].volumes[volume].target_may_be_done = false;
+            return self.begin_generation(volume, peer);
+        }
+        self.begin_generation_after_sync(volume, peer);
+        self.begin_generation_if_none(volume, peer);
+    }
+
+    /// Starts a new generation if a lost resync target may have finished, even though the bitmap UUID is set. The
+    /// resync UUID stays as the bitmap's base, and the generation that the target may have is remembered.
+    pub(in crate::replica) fn begin_generation_after_sync(&mut self, volume: usize, peer: usize) {
+        if std::mem::take(&mut self.peers[peer].volumes[volume].target_may_be_done) {
+            self.begin_generation(volume, peer);
+        }
+    }
+
+    /// Starts a new generation on a Primary that shares its generation with the target of the next resync. The target
+    /// lacks new writes until the resync reaches them, which an operator, another resync or a handler may delay.
+    /// Returns true while the generation is not durable.
+    ///
+    /// Call this only once the target has accepted the resync. Its disk is then Outdated, so it cannot be promoted
+    /// unaware of those writes.
+    pub(in crate::replica) fn part_from_target(&mut self, volume: usize, peer: usize) -> bool {
+        let is_source = self.view(volume, peer).conn == ConnectionState::WfBitMapS;
+        if is_source && self.role == Role::Primary && self.peers[peer].volumes[volume].target_may_be_done {
+            self.peers[peer].volumes[volume].generation_due = false;
+            self.begin_generation_after_sync(volume, peer);
+        }
+        is_source && self.is_gated(volume)
+    }
+
+    /// True if `part_from_target` is still due. No write starts meanwhile, but one from before the handshake may be in
+    /// flight.
+    pub(in crate::replica) fn is_yet_to_part(&self, volume: usize) -> bool {
+        let waits = |peer: usize| {
+            self.peers[peer].volumes[volume].target_may_be_done
+                && self.view(volume, peer).conn == ConnectionState::WfBitMapS
+        };
+        self.role == Role::Primary && (0..self.peers.len()).any(waits)
+    }
+
+    /// Calls `part_from_target` as soon as the target reports Outdated, which may be long before its bitmap arrives.
+    /// The local bitmap must be fully sent, because kernel DRBD accepts nothing between its pieces.
+    pub(in crate::replica) fn settle_target(&mut self, volume: usize, peer: usize) {
+        let view = self.view(volume, peer);
+        let follows = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;
+        if follows && !self.is_sending_bitmap(volume, peer) {
+            self.part_from_target(volume, peer);
+        }
+    }
+
+    /// Starts a new generation unless the peer's bitmap UUID is already set.
+    pub(in crate::replica) fn begin_generation_if_none(&mut self, volume: usize, peer: usize) {
+        let index = self.generation_index(volume, peer);
+        let counts =
+            self.volumes[volume].disk.as_ref().is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
+        if !counts {
+            self.begin_generation(volume, peer);
+        }
+    }
+
+    /// Starts a new generation. Replies wait until it is durable.
+    pub(in crate::replica) fn begin_generation(&mut self, volume: usize, peer: usize) {
+        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+        let given = self.volumes[volume].given_generation.take().or_else(|| self.interim_generation(volume));
+        let mut random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
+        let primary = self.role == Role::Primary;
+        let view = self.view(volume, peer);
+        random = self.name_generation(volume, peer, random);
+        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        // Do not alter a UUID from the cluster manager: under it, a node never continues alone without another new one.
+        if given.is_none() && view.conn > ConnectionState::Connected && view.pdsk > DiskState::Failed {
+            random = generation::to_be_followed(&disk.superblock.generations, index, random);
+        }
+        generation::new_current(&mut disk.superblock.generations, index, random, primary, rules);
+        // No target can hold the new generation as good without knowing of its resync.
+        let at = &mut self.peers[peer].volumes[volume];
+        (at.unheard_equal_start, at.may_be_read_there) = (false, false);
+        self.publish_generation(volume, None);
+    }
+
+    /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
+    /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
+    pub(in crate::replica) fn part_from_reader(&mut self, volume: usize, peer: usize) {
+        if !std::mem::take(&mut self.peers[peer].volumes[volume].may_be_read_there) && !self.has_continuation(volume) {
+            return;
+        }
+        if self.door.is_managed() || self.needs_generation(volume, peer) {
+            self.peers[peer].volumes[volume].target_may_be_done = true;
+            return;
+        }
+        let began = self.generation_began(volume);
+        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        generation::rename_current(&mut disk.superblock.generations, self.random.next_u64());
+        self.publish_generation(volume, began);
+    }
+
+    /// Publishes a generation that changed in memory: writes the superblock first, then notifies peers and releases
+    /// replies.
+    fn publish_generation(&mut self, volume: usize, began: Option<u64>) {
+        let Some(current) = self.superblock(volume).map(|superblock| superblock.generations.current) else { return };
+        let version = self.superblock_changed(volume);
+        self.volumes[volume].reply_gate = version;
+        self.volumes[volume].after_superblock(Then::TellPeers);
+        let number = self.volumes[volume].settings.number;
+        self.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
+        self.actions.push(crate::replica::action::Action::NoteGeneration { volume, generation: current, began });
+    }
+
+    /// Sends the UUIDs to connected peers once the new generation is durable.
+    pub(in crate::replica) fn tell_generation(&mut self, volume: usize) {
+        for peer in 0..self.peers.len() {
+            if self.view(volume, peer).conn >= ConnectionState::Connected {
+                self.send_uuids(volume, peer);
+            }
+        }
+    }
+
+    /// The local generation UUIDs and flags, as sent to and compared with `peer`.
+    pub(in crate::replica) fn own_tuple(&self, volume: usize, peer: usize) -> Option<Tuple> {
+        let disk = self.volumes[volume].disk.as_ref()?;
+        let node = self.peers[peer].settings.node_id.index();
+        let mut tuple = generation::tuple_of(&disk.superblock.generations, disk.peer_index(node));
+        tuple.changed_blocks = disk.bitmap.count(disk.slot(node));
+        // While frozen, no generation was started, but the bitmap still records what the peer may lack.
+        let is_marked = self.peers[peer].volumes[volume].generation_due && self.peers[peer].kept.is_none();
+        tuple.crashed_primary = disk.crashed_primary || is_marked;
+        tuple.discard_my_data = self.peers[peer].discard_my_data || self.yields_to_record(peer, &tuple);
+        tuple.inconsistent = self.volumes[volume].disk_state == DiskState::Negotiating
+            && self.volumes[volume].remembered == DiskState::Inconsistent
+            || self.volumes[volume].disk_state == DiskState::Inconsistent;
+        Some(tuple)
+    }
+
+    /// Sends P_UUIDS; a node without a disk has none to send.
+    pub(in crate::replica) fn send_uuids(&mut self, volume: usize, peer: usize) {
+        self.send_uuids_with(volume, peer, UuidFlags::default());
+    }
+
+    pub(in crate::replica) fn send_uuids_with(&mut self, volume: usize, peer: usize, extra: UuidFlags) {
+        let Some(tuple) = self.own_tuple(volume, peer) else { return };
+        self.peers[peer].volumes[volume].told_blocks = Some(tuple.changed_blocks);
+        self.send_record_for_comparison(volume, peer);
+        let mut flags = extra;
+        for (on, flag) in [
+            (tuple.discard_my_data, UuidFlags::DISCARD_MY_DATA),
+            (tuple.crashed_primary, UuidFlags::CRASHED_PRIMARY),
+            (tuple.inconsistent, UuidFlags::INCONSISTENT),
+        ] {
+            flags = if on { flags.with(flag) } else { flags };
+        }
+        let uuids = Uuids {
+            current: tuple.current,
+            bitmap: tuple.bitmap,
+            history: tuple.history,
+            dirty_bits: tuple.changed_blocks,
+            flags,
+        };
+        self.send(peer, Stream::Data, volume, &Packet::Uuids(uuids));
+    }
+
+    /// The peer's generation UUIDs and flags from its last P_UUIDS.
+    pub(in crate::replica) fn peer_tuple(&self, volume: usize, peer: usize) -> Option<Tuple> {
+        let uuids = self.peers[peer].volumes[volume].uuids.as_ref()?;
+        Some(Tuple {
+            current: uuids.current,
+            bitmap: uuids.bitmap,
+            history: uuids.history,
+            changed_blocks: uuids.dirty_bits,
+            crashed_primary: uuids.flags.contains(UuidFlags::CRASHED_PRIMARY),
+            discard_my_data: uuids.flags.contains(UuidFlags::DISCARD_MY_DATA),
+            inconsistent: uuids.flags.contains(UuidFlags::INCONSISTENT),
+            skip_initial_sync: uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC),
+        })
+    }
+
+    /// Sets the cached copy of the peer's generations to the local ones, after a resync has made them equal.
+    pub(in crate::replica) fn equate_generations(&mut self, volume: usize, peer: usize) {
+        let Some(own) = self.own_tuple(volume, peer) else { return };
+        if let Some(uuids) = self.peers[peer].volumes[volume].uuids.as_mut() {
+            uuids.current = own.current;
+            uuids.bitmap = own.bitmap;
+            uuids.history = own.history;
+        }
+    }
+
+    /// Handles a P_UUIDS from the peer.
+    pub(in crate::replica) fn on_uuids(&mut self, volume: usize, peer: usize, uuids: Uuids) {
+        let skip = uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC);
+        let current = uuids.current;
+        let is_inconsistent = uuids.flags.contains(UuidFlags::INCONSISTENT);
+        self.record_peer_disk(volume, peer, &uuids);
+        if self.continues_exposed_data(volume, peer, current) {
+            // Only this node's writes have changed that disk, so the writes that await retransmission are still valid.
+            self.peers[peer].volumes[volume].last_generation = Some(current);
+            self.volumes[volume].exposed = current;
+            self.stop_waiting_for_name(volume);
+        }
+        let has_gone_on = self.has_gone_on_from(self.volumes[volume].exposed, &uuids);
+        if self.peers[peer].volumes[volume].wrote_too && !uuids.flags.contains(UuidFlags::CRASHED_PRIMARY) {
+            self.forget_owed(volume);
+        }
+        self.peers[peer].volumes[volume].uuids = Some(uuids);
+        self.peers[peer].volumes[volume].divergence = None;
+        let view = self.view(volume, peer);
+        if view.disk < DiskState::Inconsistent && self.role == Role::Primary {
+            let exposed = self.volumes[volume].exposed;
+            if !exposed.is_none() && !exposed.same_as(current) && !has_gone_on && view.conn < ConnectionState::Connected
+            {
+                let sentence = format!("Can only connect to data with current UUID={exposed}");
+                return self.refuse_as_we_are(peer, &sentence);
+            }
+        }
+        let before = self.peers[peer].volumes[volume].last_generation.replace(current);
+        if before.is_some_and(|before| !before.same_as(current)) && view.conn < ConnectionState::Connected {
+            // The peer may have been Primary meanwhile, so writes awaiting retransmission may be older than its data.
+            self.give_up_owed(volume);
+        }
+        // No application reads an Inconsistent disk. With its generation exposed, a Primary would refuse its own good disk.
+        let is_unread = self.role == Role::Primary
+            && (is_inconsistent || (view.disk, view.pdsk) == (DiskState::Negotiating, DiskState::Inconsistent));
+        if view.disk < DiskState::Inconsistent && !is_unread && !self.is_old_to_us(volume, peer) {
+            // Without a local disk, applications see the peer's generation.
+            let before = std::mem::replace(&mut self.volumes[volume].exposed, current);
+            if !before.same_as(current) {
+                self.stop_waiting_for_name(volume);
+            }
+        }
+        let fresh = self.own_tuple(volume, peer).is_some_and(|own| own.current.is_just_created());
+        if skip && fresh && view.conn == ConnectionState::Connected && self.version(peer) >= 90 {
+            self.adopt_skipped_sync(volume, peer, current);
+        }
+    }
+
+    /// True if this node is a diskless Primary and the peer brings a disk of a generation other than the one
+    /// applications have seen.
+    pub(in crate::replica) fn is_old_to_us(&self, volume: usize, peer: usize) -> bool {
+        let view = self.view(volume, peer);
+        // A Consistent peer disk is one that this node went Ahead of. Its earlier packets may still arrive.
+        let comes =
+            view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
+        (comes || self.peers[peer].volumes[volume].went_ahead) && self.is_other_than_exposed(volume, peer)
+    }
+
+    /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
+    pub(in crate::replica) fn is_other_than_exposed(&self, volume: usize, peer: usize) -> bool {
+        let exposed = self.volumes[volume].exposed;
+        let current = self.peers[peer].volumes[volume].known_generation();
+        let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));
+        self.role == Role::Primary && self.volumes[volume].disk_state < DiskState::Inconsistent && is_other
+    }
+
+    fn adopt_skipped_sync(&mut self, volume: usize, peer: usize, current: crate::model::generation_id::GenerationId) {
+        let index = self.generation_index(volume, peer);
+        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        generation::adopt_skip_initial_sync(&mut disk.superblock.generations, index, current);
+        (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.clear_all(slot));
+        let number = self.volumes[volume].settings.number;
+        self.log(LogLevel::Info, format!("volume {number}: accepted generation {current}, initial sync skipped"));
+        let view = self.view(volume, peer);
+        self.change_fact(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
+        self.after_superblock(volume, Then::TargetFinished(peer));
+    }
+}

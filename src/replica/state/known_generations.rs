@@ -1,0 +1,104 @@
+//! The generations that a node has last seen on both disks of a volume, in a form that outlives the process.
+//!
+//! ```text
+//! own CURRENT BITMAP HISTORY HISTORY
+//! peer CURRENT BITMAP HISTORY HISTORY
+//! ```
+//!
+//! Each identifier is 16 hexadecimal digits, and either line may be missing. The text may be older than the disks, so it is used
+//! only to show that a disk is stale, never that it is current.
+//!
+//! Not here: what follows from it (`stale`), the file (`engine`).
+
+use std::fmt;
+
+use crate::generation::{LastDisk, Tuple};
+use crate::model::generation_id::GenerationId;
+use crate::replica::Resource;
+
+/// The generations that a node has last seen on its own disk and on the peer's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KnownGenerations {
+    own: Option<Tuple>,
+    peer: Option<Tuple>,
+}
+
+impl KnownGenerations {
+    /// Reads the text that `Display` writes.
+    ///
+    /// # Errors
+    /// The number of the first line that is not understood, counted from 1.
+    pub fn parse(text: &str) -> Result<Self, usize> {
+        let mut known = Self::default();
+        for (number, line) in (1..).zip(text.lines()) {
+            let (place, identifiers) = match line.split_once(' ') {
+                Some(("own", rest)) => (&mut known.own, rest),
+                Some(("peer", rest)) => (&mut known.peer, rest),
+                _ => return Err(number),
+            };
+            *place = Some(parse_tuple(identifiers).ok_or(number)?);
+        }
+        Ok(known)
+    }
+}
+
+fn parse_tuple(text: &str) -> Option<Tuple> {
+    let parse = |word: &str| u64::from_str_radix(word, 16).ok().filter(|_| word.len() == 16).map(GenerationId);
+    let identifiers: Vec<_> = text.split(' ').map(parse).collect::<Option<_>>()?;
+    let [current, bitmap, first, second] = identifiers[..] else { return None };
+    Some(Tuple { current, bitmap, history: [first, second], ..Tuple::default() })
+}
+
+impl fmt::Display for KnownGenerations {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, tuple) in [("own", self.own), ("peer", self.peer)] {
+            if let Some(Tuple { current, bitmap, history: [first, second], .. }) = tuple {
+                writeln!(f, "{name} {current} {bitmap} {first} {second}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Resource {
+    /// What the next process should be given through [`Self::restore_known_generations`]. It changes only with a generation.
+    #[must_use]
+    pub fn known_generations(&self, volume: usize) -> KnownGenerations {
+        let records = &self.volumes[volume].records;
+        KnownGenerations { own: records.own.tuple(), peer: records.peer }
+    }
+
+    /// Takes over what an earlier process knew. Call it before the first event.
+    pub fn restore_known_generations(&mut self, volume: usize, known: KnownGenerations) {
+        if self.tracks_last_disks() {
+            let records = &mut self.volumes[volume].records;
+            records.own = known.own.map_or(LastDisk::Unknown, LastDisk::Recorded);
+            records.peer = known.peer;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::random::Random;
+
+    #[test]
+    fn text_round_trips_and_a_truncated_identifier_is_rejected() {
+        let mut random = Random::new([3; 32]);
+        for round in 0..200 {
+            let [own, peer] = [1, 2].map(|bit| {
+                let [current, bitmap, first, second] = [0; 4].map(|_| GenerationId(random.next_u64()));
+                (round & bit != 0).then(|| Tuple { current, bitmap, history: [first, second], ..Tuple::default() })
+            });
+            let known = KnownGenerations { own, peer };
+            let text = known.to_string();
+            assert_eq!(KnownGenerations::parse(&text), Ok(known));
+            for cut in (0..text.len()).filter_map(|end| KnownGenerations::parse(&text[..end]).ok()) {
+                assert!(cut.own.is_none_or(|it| Some(it) == own) && cut.peer.is_none_or(|it| Some(it) == peer));
+            }
+        }
+        assert_eq!(KnownGenerations::parse("own 1 2 3 4\n"), Err(1));
+    }
+}

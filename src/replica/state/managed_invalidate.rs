@@ -1,0 +1,72 @@
+//! `invalidate` and `invalidate-remote` of a copy that the cluster manager's record lists as in sync.
+//!
+//! The copy must leave the in-sync set before it becomes Inconsistent. Otherwise a failure of the Primary's disk in between would
+//! leave the record with an Inconsistent copy only. So the Primary marks every block and the connection ends. The manager handles
+//! that like any loss of the peer, and the next handshake begins a full resync.
+//!
+//! Not here: invalidation without a manager, or of a copy that is not in the set (`state_request`).
+
+use crate::control::refusal::StateRefusal;
+use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::metadata_writer::Then;
+
+/// The reply to a request for a full resync that the next connection will begin. Only with `Features::LAST_DISK`.
+pub(in crate::replica) const AFTER_RECONNECT: i32 = 2;
+
+const RECONNECT_REASON: &str = "the invalidated copy leaves the cluster's in-sync set before its resync";
+
+impl Resource {
+    /// Whether a full resync to the peer must wait until the record has dropped the peer's copy.
+    pub(in crate::replica) fn must_drop_peer_first(&self, peer: usize) -> bool {
+        self.role == Role::Primary && self.door.counts(peer) && !Mutant::InvalidateInSyncCopy.active()
+    }
+
+    /// Marks every block for the peer, unless the peer's copy is the only one in the set.
+    pub(in crate::replica) fn mark_for_full_resync(&mut self, volume: usize, peer: usize) -> Result<(), StateRefusal> {
+        if !self.door.counts_own() || self.awaits_manager() {
+            return Err(StateRefusal::InTransientState);
+        }
+        self.set_all_bits(volume, peer);
+        Ok(())
+    }
+
+    /// `invalidate-remote` on the Primary. It is answered when the marks are durable.
+    pub(in crate::replica) fn invalidate_in_sync_peer(&mut self, id: CommandId, volume: usize, peer: usize) {
+        if let Err(code) = self.mark_for_full_resync(volume, peer) {
+            return self.answer(id, Err(code.into()));
+        }
+        self.volumes[volume].after_pages(Then::Invalidated(id));
+        self.lose_connection(peer, ConnectionState::NetworkFailure, RECONNECT_REASON);
+    }
+
+    /// The Primary has replied [`AFTER_RECONNECT`] to `invalidate` on this node.
+    pub(in crate::replica) fn await_full_resync(&mut self, id: CommandId, volume: usize, peer: usize) {
+        // The Primary's marks are not durable yet. With these, any resync is a full one.
+        self.set_all_bits(volume, peer);
+        self.commands.invalidating.push((volume, id));
+        self.lose_connection(peer, ConnectionState::NetworkFailure, RECONNECT_REASON);
+    }
+
+    /// Called after each event. Answers `invalidate` when the disk is Inconsistent, or when no resync will begin.
+    pub(in crate::replica) fn settle_invalidations(&mut self) {
+        for (volume, id) in std::mem::take(&mut self.commands.invalidating) {
+            let view = self.view(volume, 0);
+            let is_target = matches!(view.conn, ConnectionState::WfBitMapT | ConnectionState::WfSyncUuid);
+            let is_expected = is_target || view.conn < ConnectionState::Connected && self.expects(0);
+            if view.disk == DiskState::Inconsistent {
+                self.after_superblock(volume, Then::Answer(id));
+            } else if is_expected && view.role == Role::Secondary && view.disk > DiskState::Inconsistent {
+                self.commands.invalidating.push((volume, id));
+            } else {
+                let sentence =
+                    "the copy was not invalidated: a role, disk or connection changed before the resync began";
+                let refusal = Refusal::state(StateRefusal::NeedConnection, sentence);
+                self.answer(id, Err(refusal.next(format!("why {}", self.settings.name))));
+            }
+        }
+    }
+}

@@ -1,0 +1,540 @@
+//! State changes that both nodes must agree to: sending requests to the peer and handling its requests.
+//!
+//! The requester sends the fields of *its* state that should change. The receiver mirrors them (role ↔ peer, disk ↔
+//! peer disk), checks its rules, applies them and replies. If both request at once, the node with the conflict flag
+//! refuses.
+
+use super::managed_invalidate::AFTER_RECONNECT;
+use super::{Origin, View, transition};
+use crate::control::refusal::StateRefusal;
+use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::settings::Fencing;
+use crate::replica::verify::Part;
+use crate::wire::framing::{Features, Stream};
+use crate::wire::packet::{Packet, StateChange};
+
+const ROLE_MASK: u8 = 3;
+const CONN_MASK: u8 = 31;
+const DISK_MASK: u8 = 15;
+
+/// Which node's disks become Outdated in a graceful disconnect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Leaving {
+    /// No disk state changes.
+    Plain,
+    /// The peer's disks become Outdated: this node is Primary and continues alone.
+    OutdatesPeer,
+    /// The local disks become Outdated: the peer is Primary and continues alone.
+    OutdatesUs,
+}
+
+/// The operation to perform once the peer agrees to a state change request.
+#[derive(Clone, Debug)]
+pub(in crate::replica) enum Agreement {
+    Promote(CommandId),
+    Detach(CommandId),
+    Disconnect(CommandId, Leaving),
+    Invalidate(CommandId),
+    InvalidateRemote(CommandId),
+    Verify(CommandId, Part),
+}
+
+impl Agreement {
+    fn command(&self) -> CommandId {
+        match self {
+            Self::Promote(id)
+            | Self::Detach(id)
+            | Self::Disconnect(id, _)
+            | Self::Invalidate(id)
+            | Self::InvalidateRemote(id)
+            | Self::Verify(id, _) => *id,
+        }
+    }
+}
+
+/// A state change request that awaits the peer's reply.
+#[derive(Clone, Debug)]
+pub(in crate::replica) struct PeerRequest {
+    volume: usize,
+    agreement: Agreement,
+}
+
+/// Builds a state change request from its mask and value.
+fn change(mask: StateWord, value: StateWord) -> StateChange {
+    StateChange { mask, value }
+}
+
+impl Resource {
+    /// Sends a state change request. Refuses the command if another request is outstanding.
+    fn ask_peer(&mut self, volume: usize, peer: usize, change: StateChange, agreement: Agreement) {
+        if self.peers[peer].request.is_some() || self.peers[peer].request_overtaken {
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "another state change is being negotiated; try again");
+            return self.on_refused(agreement, refusal);
+        }
+        let whole = matches!(agreement, Agreement::Disconnect(..)) && self.version(peer) >= 100;
+        self.peers[peer].request = Some(PeerRequest { volume, agreement });
+        if whole {
+            self.send_connection(peer, Stream::Data, &Packet::ConnectionStateChangeRequest(change));
+        } else {
+            self.send(peer, Stream::Data, volume, &Packet::StateChangeRequest(change));
+        }
+    }
+
+    pub(in crate::replica) fn ask_to_promote(&mut self, volume: usize, peer: usize, forced: bool, id: CommandId) {
+        let mut mask = StateWord::default().with_role(ROLE_MASK);
+        let mut value = StateWord::default().with_role(Role::Primary.number());
+        if forced {
+            mask = mask.with_disk(DISK_MASK);
+            value = value.with_disk(DiskState::UpToDate.number());
+        }
+        self.ask_peer(volume, peer, change(mask, value), Agreement::Promote(id));
+    }
+
+    pub(in crate::replica) fn ask_to_detach(&mut self, volume: usize, peer: usize, id: CommandId) {
+        let mask = StateWord::default().with_disk(DISK_MASK);
+        let value = StateWord::default().with_disk(DiskState::Failed.number());
+        self.ask_peer(volume, peer, change(mask, value), Agreement::Detach(id));
+    }
+
+    pub(in crate::replica) fn ask_connection(
+        &mut self,
+        volume: usize,
+        peer: usize,
+        conn: ConnectionState,
+        agreement: Agreement,
+    ) {
+        let mask = StateWord::default().with_conn(CONN_MASK);
+        let value = StateWord::default().with_conn(conn.number());
+        self.ask_peer(volume, peer, change(mask, value), agreement);
+    }
+
+    pub(in crate::replica) fn ask_to_leave(&mut self, peer: usize, how: Leaving, id: CommandId) {
+        let outdated = DiskState::Outdated.number();
+        let mask = StateWord::default().with_conn(CONN_MASK);
+        let value = StateWord::default().with_conn(ConnectionState::Disconnecting.number());
+        let (mask, value) = match how {
+            Leaving::Plain => (mask, value),
+            Leaving::OutdatesPeer => (mask.with_pdsk(DISK_MASK), value.with_pdsk(outdated)),
+            Leaving::OutdatesUs => (mask.with_disk(DISK_MASK), value.with_disk(outdated)),
+        };
+        self.ask_peer(0, peer, change(mask, value), Agreement::Disconnect(id, how));
+    }
+
+    /// Treats the start of the peer's resync as agreement to a pending `invalidate`, whose reply is still on the other
+    /// stream.
+    pub(in crate::replica) fn overtake_answer(&mut self, volume: usize, peer: usize) {
+        let request = self.peers[peer].request.as_ref();
+        if request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::Invalidate(_))) {
+            self.on_change_reply(peer, 1);
+            self.peers[peer].request_overtaken = true;
+        }
+    }
+
+    /// True if the peer's disk is UpToDate and will stay so. A peer with a pending `invalidate-remote` may already have
+    /// discarded its data.
+    pub(in crate::replica) fn is_good_there(&self, volume: usize, peer: usize) -> bool {
+        self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_asked_to_give_up(volume, peer)
+    }
+
+    pub(in crate::replica) fn is_asked_to_give_up(&self, volume: usize, peer: usize) -> bool {
+        let request = self.peers[peer].request.as_ref();
+        request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_)))
+    }
+
+    /// Handles the peer's reply to a state change request.
+    pub(in crate::replica) fn on_change_reply(&mut self, peer: usize, code: i32) {
+        if std::mem::take(&mut self.peers[peer].request_overtaken) {
+            return;
+        }
+        let Some(PeerRequest { volume, agreement }) = self.peers[peer].request.take() else { return };
+        if let Agreement::Disconnect(id, Leaving::Plain) = agreement
+            && code == StateRefusal::PrimaryNop.number()
+        {
+            // The peer is Primary, and continues alone only if the local disk is outdated.
+            return self.ask_to_leave(peer, Leaving::OutdatesUs, id);
+        }
+        if code < 1 {
+            let theirs = StateRefusal::from_number(code);
+            let text = theirs.map_or("unknown error", StateRefusal::text);
+            let name = &self.peers[peer].settings.name;
+            let sentence = format!("State change was refused by peer node {name}: ({code}) {text}");
+            // Keep a transient code, as when both nodes asked at once, so that the caller knows to retry.
+            let code = theirs.filter(|code| code.is_transient()).unwrap_or(StateRefusal::FailedByPeer);
+            return self.on_refused(agreement, Refusal::state(code, sentence));
+        }
+        match agreement {
+            Agreement::Promote(id) => self.promotion_agreed(volume, id),
+            Agreement::Detach(id) if self.commands.is_detaching(id) => self.begin_close(volume),
+            Agreement::Detach(_) => {}
+            Agreement::Disconnect(id, how) => {
+                if let Some(link) = self.peers[peer].link_mut() {
+                    link.outdated = how == Leaving::OutdatesPeer;
+                }
+                self.end_link(peer, ConnectionState::Disconnecting);
+                self.peers[peer].reason = Some("disconnected by the operator".into());
+                if how == Leaving::OutdatesUs {
+                    self.outdate_us();
+                }
+                self.answer(id, Ok(()));
+            }
+            Agreement::Invalidate(id) if code == AFTER_RECONNECT && self.has_feature(peer, Features::LAST_DISK) => {
+                self.await_full_resync(id, volume, peer);
+            }
+            Agreement::Invalidate(id) => {
+                match self.start_full_sync(volume, peer, ConnectionState::StartingSyncT) {
+                    // Once the superblock is durable, the data stays invalidated whatever happens.
+                    Ok(()) => self.after_superblock(volume, Then::Answer(id)),
+                    Err(refusal) => self.answer(id, Err(refusal.into())),
+                }
+            }
+            Agreement::InvalidateRemote(id) if self.view(volume, peer).conn > ConnectionState::Connected => {
+                // The peer would mistake the running resync's UUID for the new one's. A handshake finds its data
+                // invalidated.
+                self.lose_connection(
+                    peer,
+                    ConnectionState::NetworkFailure,
+                    "another resync has started in the meantime",
+                );
+                self.answer(id, Ok(()));
+            }
+            Agreement::InvalidateRemote(id) => {
+                let begun = self.start_full_sync(volume, peer, ConnectionState::StartingSyncS);
+                let view = self.view(volume, peer);
+                if begun.is_err() && view.pdsk > DiskState::Inconsistent {
+                    // The peer has invalidated its data anyway, and does not report that until a resync begins.
+                    self.change_fact(volume, peer, View { pdsk: DiskState::Inconsistent, ..view });
+                }
+                self.answer(id, begun.map_err(Refusal::from));
+            }
+            Agreement::Verify(id, part) => {
+                let begun = self.begin_verify(volume, peer, part);
+                if begun == Err(StateRefusal::ResyncRunning) {
+                    // The peer waits for verify requests, and the protocol cannot cancel a verify.
+                    self.lose_connection(peer, ConnectionState::NetworkFailure, "a resync has started in the meantime");
+                }
+                self.answer(id, begun.map_err(Refusal::from));
+            }
+        }
+    }
+
+    fn on_refused(&mut self, agreement: Agreement, refusal: Refusal) {
+        if let Agreement::Detach(id) = agreement
+            && !self.commands.forget_detach(id)
+        {
+            // The disk was lost meanwhile, and the command already has its reply.
+            return;
+        }
+        if let Agreement::Promote(id) = agreement {
+            // Other volumes may have been agreed on already.
+            if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id() == id) {
+                self.fail_promotion(refusal);
+            }
+            return;
+        }
+        self.answer(agreement.command(), Err(refusal));
+    }
+
+    /// Resolves the outstanding state change request after the connection is lost.
+    pub(in crate::replica) fn give_up_peer_request(&mut self, peer: usize) {
+        self.peers[peer].request_overtaken = false;
+        let Some(PeerRequest { volume, agreement }) = self.peers[peer].request.take() else { return };
+        match agreement {
+            // Check the promotion again without the peer.
+            Agreement::Promote(_) => self.restart_promotion(),
+            // Check the detach again: this may be the only replica now.
+            Agreement::Detach(id) if self.commands.forget_detach(id) => self.detach(id, volume, false),
+            Agreement::Detach(_) => {}
+            Agreement::Disconnect(id, how) => {
+                self.commands.disconnect_now.push(peer);
+                if how == Leaving::OutdatesUs {
+                    // The peer may have agreed, and may continue without fencing this node.
+                    self.outdate_us();
+                }
+                self.answer(id, Ok(()));
+            }
+            Agreement::Invalidate(id) | Agreement::InvalidateRemote(id) | Agreement::Verify(id, _) => {
+                let refusal = Refusal::state(StateRefusal::NeedConnection, "the connection was lost in the meantime");
+                self.answer(id, Err(refusal));
+            }
+        }
+    }
+
+    /// Handles the peer's state change request for a volume, and replies.
+    pub(in crate::replica) fn on_change_request(&mut self, volume: usize, peer: usize, change: StateChange) {
+        if is_leaving(change) {
+            let code = self.agree_to_part(peer, change);
+            self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
+            return self.after_agreeing_to_part(peer, change, code);
+        }
+        let before = self.view(volume, peer).conn;
+        let code = self.agree(volume, peer, change);
+        self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
+        if code >= 1 && self.view(volume, peer).conn != before {
+            self.after_agreeing(volume, peer);
+        }
+    }
+
+    fn agree(&mut self, volume: usize, peer: usize, change: StateChange) -> i32 {
+        let busy = self.peers[peer].request.is_some() && self.peers[peer].link().is_some_and(|link| link.resolve);
+        // A local P_STATE that crossed the peer's reply may have made it forget that it agreed to this node's
+        // promotion.
+        let is_contested =
+            change.mask.role() == ROLE_MASK && (0..self.volumes.len()).any(|it| self.is_being_forced(it));
+        // The peer may have agreed to the local detach before it requested its own.
+        let leaves_no_disk = self.role == Role::Primary
+            && self.commands.detaches(volume)
+            && (change.mask.disk(), change.value.disk()) == (DISK_MASK, DiskState::Failed.number());
+        if busy || is_contested || leaves_no_disk {
+            return StateRefusal::ConcurrentStateChange.number();
+        }
+        let old = self.view(volume, peer);
+        let new = match mirror(old, change) {
+            Ok(new) => new,
+            Err(refusal) => return refusal.number(),
+        };
+        let is_forced = change.mask.disk() == DISK_MASK && new.pdsk == DiskState::UpToDate;
+        if is_forced && old.role == Role::Primary && old.disk != DiskState::UpToDate && self.allows_two_primaries(peer)
+        {
+            // Applications here would go on with data that is older than what they have written.
+            return StateRefusal::NoUpToDateDisk.number();
+        }
+        if change.mask.conn() != 0 && new.conn == ConnectionState::VerifyT && self.is_answering_verify(volume, peer) {
+            // The source has ended its last verify and this node has not yet. That end would drop the new verify's requests.
+            return StateRefusal::InTransientState.number();
+        }
+        let wants_verify = old.conn != new.conn && new.conn == ConnectionState::VerifyT;
+        let unverified = wants_verify.then(|| self.refusal_of_verify(volume, peer)).flatten();
+        if let Some(refusal) = refusal_of_full_sync(old, new.conn).or(unverified) {
+            return refusal.number();
+        }
+        let wants_full_sync = old.conn == ConnectionState::Connected && new.conn == ConnectionState::StartingSyncS;
+        if wants_full_sync && self.must_drop_peer_first(peer) && self.has_feature(peer, Features::LAST_DISK) {
+            return self.mark_for_full_resync(volume, peer).map_or_else(StateRefusal::number, |()| AFTER_RECONNECT);
+        }
+        // Local clients are no reason to refuse a change of the peer's state.
+        let openers = std::mem::take(&mut self.volumes[volume].openers);
+        // A Primary that misses the reply keeps using its disk. So only validate here, and start the new generation
+        // when it reports the disk gone.
+        let changed = match old.peer == Role::Primary && new.pdsk == DiskState::Failed {
+            true => transition(old, new, self.rules(volume), Origin::Wish).map(|_| ()),
+            false => self.change(volume, peer, new, Origin::Wish),
+        };
+        self.volumes[volume].openers = openers;
+        match changed {
+            Ok(()) => {
+                self.peers[peer].volumes[volume].detach_agreed |= new.pdsk == DiskState::Failed && old.pdsk > new.pdsk;
+                1
+            }
+            Err(refusal) => {
+                self.log(LogLevel::Info, format!("refused a state change that the peer requested: {refusal}"));
+                refusal.number()
+            }
+        }
+    }
+
+    /// Starts the full resync or verify that the peer requested and this node has agreed to.
+    fn after_agreeing(&mut self, volume: usize, peer: usize) {
+        let conn = self.view(volume, peer).conn;
+        if matches!(conn, ConnectionState::StartingSyncS | ConnectionState::StartingSyncT) {
+            // The rules have just allowed this state, so both disks exist.
+            let _ = self.start_full_sync(volume, peer, conn);
+        }
+        if conn == ConnectionState::VerifyT && self.peers[peer].volumes[volume].verify.is_none() {
+            self.become_verify_target(volume, peer);
+        }
+    }
+
+    /// Starts a full resync. Each node sets all its bits, and no bitmaps are exchanged.
+    fn start_full_sync(&mut self, volume: usize, peer: usize, conn: ConnectionState) -> Result<(), StateRefusal> {
+        let view = self.view(volume, peer);
+        if let Some(refusal) = refusal_of_full_sync(view, conn) {
+            // A disk was lost while the request was pending. The peer has been or will be notified.
+            return Err(refusal);
+        }
+        // The target's data stays invalid even if the source is lost before the first block arrives.
+        let disk = if conn == ConnectionState::StartingSyncT {
+            self.need_full_sync(volume, peer);
+            DiskState::Inconsistent
+        } else {
+            view.disk
+        };
+        self.change_fact(volume, peer, View { conn, disk, ..view });
+        self.set_all_bits(volume, peer);
+        let view = self.view(volume, peer);
+        if view.conn == ConnectionState::StartingSyncT {
+            if !Mutant::TargetNotInconsistentFirst.active() {
+                self.hold_peer_writes(volume, peer);
+            }
+            self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
+        } else if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            // A resync of added space may have been about to start.
+            disk.writer.forget_resync(peer);
+            disk.after_pages(Then::SourcePages(peer));
+        }
+        Ok(())
+    }
+
+    /// Handles the peer's state change request for the whole connection. Only a disconnect is supported.
+    pub(in crate::replica) fn on_connection_change_request(&mut self, peer: usize, change: StateChange) {
+        let code = match is_leaving(change) {
+            true => self.agree_to_part(peer, change),
+            false => StateRefusal::NotSupported.number(),
+        };
+        self.send_connection(peer, Stream::Meta, &Packet::ConnectionStateChangeReply(code));
+        self.after_agreeing_to_part(peer, change, code);
+    }
+
+    /// The reply code for the peer's disconnect request. A Primary refuses to be outdated. With a fencing policy, it
+    /// agrees only if the peer outdates its own disks.
+    fn agree_to_part(&mut self, peer: usize, change: StateChange) -> i32 {
+        let primary = self.role == Role::Primary;
+        if primary && outdates(change.mask.pdsk(), change.value.pdsk()) {
+            return StateRefusal::NoUpToDateDisk.number();
+        }
+        let is_old_then = outdates(change.mask.disk(), change.value.disk());
+        let has_data = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
+        if primary && is_old_then && !has_data {
+            // No UpToDate replica would remain.
+            return StateRefusal::NoUpToDateDisk.number();
+        }
+        let fences = primary && has_data && self.peers[peer].settings.fencing != Fencing::DontCare;
+        if fences && !is_old_then {
+            return StateRefusal::PrimaryNop.number();
+        }
+        1
+    }
+
+    fn after_agreeing_to_part(&mut self, peer: usize, change: StateChange, code: i32) {
+        if code < 1 {
+            return;
+        }
+        if outdates(change.mask.disk(), change.value.disk()) {
+            // Its data is gone at once, with a new generation before the next answer, not when its streams end.
+            if let Some(link) = self.peers[peer].link_mut() {
+                link.outdated = true;
+            }
+            self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and outdated itself");
+        } else if outdates(change.mask.pdsk(), change.value.pdsk()) {
+            self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and continues alone");
+            self.outdate_us();
+        } else {
+            self.note_leaving(peer);
+        }
+    }
+
+    /// Outdates all local disks, because the disconnected peer continues alone.
+    fn outdate_us(&mut self) {
+        for volume in 0..self.volumes.len() {
+            if self.volumes[volume].disk_state > DiskState::Outdated {
+                self.set_disk_state(volume, DiskState::Outdated);
+            }
+        }
+    }
+
+    fn note_leaving(&mut self, peer: usize) {
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.leaving = true;
+        }
+    }
+}
+
+/// True if the requested change is a deliberate disconnect.
+fn is_leaving(change: StateChange) -> bool {
+    change.mask.conn() == CONN_MASK && change.value.conn() == ConnectionState::Disconnecting.number()
+}
+
+/// True if this mask and value set a disk state to Outdated.
+fn outdates(mask: u8, value: u8) -> bool {
+    mask == DISK_MASK && value == DiskState::Outdated.number()
+}
+
+/// Why a full resync cannot start: a disk is missing or still attaching, or the source is not UpToDate. The state rules
+/// alone would silently stay Connected, or treat the source as good.
+pub(in crate::replica) fn refusal_of_full_sync(view: View, conn: ConnectionState) -> Option<StateRefusal> {
+    let source = match conn {
+        ConnectionState::StartingSyncS => view.disk,
+        ConnectionState::StartingSyncT => view.pdsk,
+        _ => return None,
+    };
+    match (view.disk < DiskState::Inconsistent, view.pdsk < DiskState::Inconsistent) {
+        (true, _) => Some(StateRefusal::NoLocalDisk),
+        (false, true) => Some(StateRefusal::NoRemoteDisk),
+        (false, false) => (source != DiskState::UpToDate).then_some(StateRefusal::NoUpToDateDisk),
+    }
+}
+
+/// Translates the peer's request into the resulting local state. A peer may request only a promotion (optionally
+/// forced), a detach, a full resync in either direction, or a verify. Disconnects are handled separately, and all other
+/// states result from events.
+fn mirror(old: View, StateChange { mask, value }: StateChange) -> Result<View, StateRefusal> {
+    use ConnectionState as C;
+    let mut new = old;
+    if mask.role() == ROLE_MASK {
+        new.peer = Role::from_number(value.role()).ok_or(StateRefusal::NotSupported)?;
+    }
+    if mask.disk() == DISK_MASK {
+        new.pdsk = match DiskState::from_number(value.disk()) {
+            Some(DiskState::Failed) => DiskState::Failed,
+            Some(DiskState::UpToDate) if new.peer == Role::Primary => DiskState::UpToDate,
+            _ => return Err(StateRefusal::NotSupported),
+        };
+    }
+    if mask.pdsk() == DISK_MASK {
+        // A Primary that believes it is disconnected requests this, then retries without it.
+        return Err(StateRefusal::ConnectedOutdates);
+    }
+    if mask.conn() == CONN_MASK {
+        new.conn = match C::from_number(value.conn()) {
+            Some(C::StartingSyncS) => C::StartingSyncT,
+            Some(C::StartingSyncT) => C::StartingSyncS,
+            Some(C::VerifyS) => C::VerifyT,
+            _ => return Err(StateRefusal::NotSupported),
+        };
+    }
+    Ok(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ConnectionState::{StartingSyncS, StartingSyncT};
+
+    #[test]
+    fn a_full_sync_needs_two_disks_and_a_good_source() {
+        use DiskState::{Attaching, Diskless, Inconsistent, Outdated, UpToDate};
+        let view = |disk, pdsk| View {
+            role: Role::Secondary,
+            peer: Role::Secondary,
+            conn: ConnectionState::Connected,
+            disk,
+            pdsk,
+            user_isp: false,
+            peer_isp: false,
+            aftr_isp: false,
+            susp: false,
+            susp_nod: false,
+            susp_fen: false,
+        };
+        for (conn, disk, pdsk, expected) in [
+            (StartingSyncS, UpToDate, Inconsistent, None),
+            (StartingSyncS, UpToDate, UpToDate, None),
+            (StartingSyncS, Inconsistent, UpToDate, Some(StateRefusal::NoUpToDateDisk)),
+            (StartingSyncS, Outdated, UpToDate, Some(StateRefusal::NoUpToDateDisk)),
+            (StartingSyncS, Inconsistent, Inconsistent, Some(StateRefusal::NoUpToDateDisk)),
+            (StartingSyncT, UpToDate, UpToDate, None),
+            (StartingSyncT, UpToDate, Inconsistent, Some(StateRefusal::NoUpToDateDisk)),
+            (StartingSyncT, Attaching, UpToDate, Some(StateRefusal::NoLocalDisk)),
+            (StartingSyncS, UpToDate, Diskless, Some(StateRefusal::NoRemoteDisk)),
+            (ConnectionState::Connected, Diskless, Diskless, None),
+        ] {
+            assert_eq!(refusal_of_full_sync(view(disk, pdsk), conn), expected, "{conn} {disk} {pdsk}");
+        }
+    }
+}

@@ -1,0 +1,632 @@
+//! Promotion to Primary and demotion to Secondary.
+//!
+//! ```text
+//! promote: rules ─▶ (peer agrees, volume by volume) ─▶ (forced: new generation durable, sent) ─▶ role ─▶ superblock ─▶ writes
+//! demote:  no client has it open ─▶ no I/O in flight, every epoch confirmed ─▶ role ─▶ pages, superblock ─▶ done
+//! ```
+
+use super::{Origin, View, transition};
+use crate::control::refusal::StateRefusal;
+use crate::generation;
+use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::settings::Fencing;
+
+/// The progress of the `fence-peer` run for an absent peer during a promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fence {
+    Unasked,
+    Asked,
+    Answered,
+}
+
+/// The result of checking a promotion against the state rules.
+enum Judgement {
+    Go,
+    /// This peer must be fenced first.
+    Fence(usize),
+    Refuse(Refusal),
+}
+
+/// A promotion in progress.
+#[derive(Clone, Debug)]
+pub(in crate::replica) struct Promotion {
+    id: CommandId,
+    force: bool,
+    /// Per volume: true if `--force` declares its data UpToDate.
+    forced: Vec<bool>,
+    /// Per volume: true if its Consistent disk becomes UpToDate because the peer is known not to be in use.
+    raised: Vec<bool>,
+    fence: Fence,
+    /// True if `--force` treats the peer's disk as Outdated despite the fence handler's result.
+    outdates_peer: bool,
+    /// True if a refusal because the peer is Primary has had its one retry after a ping.
+    retried: bool,
+    waiting_for_ping: bool,
+    /// True while the promotion waits for the lost Primary's last writes, or for a handshake.
+    waiting_for_drain: bool,
+    /// The number of superblocks with forced generations that are not durable yet.
+    superblocks_left: usize,
+    /// True if the caller stopped waiting. The promotion is cancelled if that is still possible.
+    given_up: bool,
+}
+
+impl Promotion {
+    /// The command that requested the promotion.
+    pub(in crate::replica) fn id(&self) -> CommandId {
+        self.id
+    }
+
+    /// True while the promotion waits for fencing. The peer may reconnect meanwhile.
+    pub(in crate::replica) fn is_fencing(&self) -> bool {
+        self.fence == Fence::Asked
+    }
+
+    /// True if the promotion makes this volume UpToDate, whatever its state is now.
+    fn makes_current(&self, volume: usize) -> bool {
+        self.forced[volume] || self.raised[volume]
+    }
+
+    /// The state that the promotion assumes for the peer's disk.
+    fn believed(&self, view: View) -> DiskState {
+        let is_away = view.conn < ConnectionState::Connected && view.pdsk > DiskState::Outdated;
+        if self.outdates_peer && is_away { DiskState::Outdated } else { view.pdsk }
+    }
+
+    /// Marks the promotion as abandoned by its caller. Completing it anyway would leave the caller wrong about which
+    /// node is Primary.
+    pub(in crate::replica) fn give_up(&mut self) {
+        self.given_up = true;
+    }
+}
+
+impl Resource {
+    pub(in crate::replica) fn begin_promotion(&mut self, id: CommandId, force: bool) {
+        if self.role == Role::Primary {
+            if force && !(0..self.volumes.len()).all(|volume| self.reaches_data(volume)) {
+                let name = &self.settings.name;
+                let sentence = "this node is Primary without UpToDate data; a disk cannot be forced UpToDate while \
+                     applications use the volume";
+                let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, sentence);
+                return self
+                    .answer(id, Err(refusal.next(format!("secondary {name} && shimai primary --force {name}"))));
+            }
+            return self.answer(id, Ok(()));
+        }
+        if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
+            return self.answer(id, Err(refusal));
+        }
+        // An earlier promotion that failed on one volume's disk may have left another volume's superblock in flight.
+        self.volumes.iter_mut().filter_map(|volume| volume.disk.as_mut()).for_each(|disk| disk.writer.forget_forced());
+        self.commands.promotion = Some(Promotion {
+            id,
+            force,
+            forced: vec![false; self.volumes.len()],
+            raised: vec![false; self.volumes.len()],
+            fence: Fence::Unasked,
+            outdates_peer: false,
+            retried: false,
+            waiting_for_ping: false,
+            waiting_for_drain: false,
+            superblocks_left: 0,
+            given_up: false,
+        });
+        self.judge_promotion();
+    }
+
+    /// Checks the pending promotion for every volume and peer, then proceeds, fences, waits or refuses.
+    fn judge_promotion(&mut self) {
+        let Some(mut promotion) = self.commands.promotion.clone() else { return };
+        let handshakes = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer));
+        let ends = |peer: usize| {
+            self.is_drained(peer) || self.may_write_beside(peer) || Mutant::PromoteWithQueuedPeerWrites.active()
+        };
+        if handshakes || !(0..self.peers.len()).all(ends) {
+            // The lost Primary's last writes must be on disk before any new ones, and the role must not change during a
+            // handshake.
+            promotion.waiting_for_drain = true;
+            self.commands.promotion = Some(promotion);
+            return;
+        }
+        promotion.waiting_for_drain = false;
+        match self.judge_states(&mut promotion) {
+            Judgement::Go => {
+                self.commands.promotion = Some(promotion);
+                self.agree_on_promotion(0);
+            }
+            Judgement::Fence(peer) => {
+                promotion.fence = Fence::Asked;
+                self.commands.promotion = Some(promotion);
+                self.begin_fence(peer);
+            }
+            Judgement::Refuse(refusal) if self.may_retry(&refusal, &promotion) => {
+                promotion.retried = true;
+                promotion.waiting_for_ping = true;
+                self.commands.promotion = Some(promotion);
+                (0..self.peers.len()).for_each(|peer| self.ping(peer));
+            }
+            Judgement::Refuse(refusal) => {
+                self.commands.promotion = None;
+                self.answer(promotion.id, Err(refusal));
+            }
+        }
+    }
+
+    fn may_retry(&self, refusal: &Refusal, promotion: &Promotion) -> bool {
+        let two = refusal.code == crate::replica::admin::refusal::Code::State(StateRefusal::TwoPrimaries);
+        two && !promotion.retried && self.peers.iter().any(|peer| peer.link().is_some())
+    }
+
+    fn judge_states(&mut self, promotion: &mut Promotion) -> Judgement {
+        for volume in 0..self.volumes.len() {
+            let owner = self.check_owner_for_promotion(volume, promotion.force);
+            if let Err(refusal) = owner.and_then(|()| self.check_contents_for_promotion(volume)) {
+                return Judgement::Refuse(refusal);
+            }
+            if self.peers.is_empty() && self.volumes[volume].disk_state < DiskState::UpToDate {
+                return Judgement::Refuse(self.explain_promotion(volume, 0, StateRefusal::NoUpToDateDisk));
+            }
+            for peer in 0..self.peers.len() {
+                while let Some(code) = self.state_against(promotion, volume, peer) {
+                    let old = self.view(volume, peer);
+                    let is_fenced = old.pdsk <= DiskState::Outdated;
+                    match code {
+                        StateRefusal::NoUpToDateDisk if promotion.force && old.peer == Role::Primary => {
+                            return Judgement::Refuse(self.refuse_force_beside_primary(volume, peer));
+                        }
+                        StateRefusal::NoUpToDateDisk if promotion.force && may_be_forced(old.disk) => {
+                            promotion.forced[volume] = true;
+                        }
+                        StateRefusal::NoUpToDateDisk if self.may_be_raised(old) && is_fenced => {
+                            promotion.raised[volume] = true;
+                        }
+                        StateRefusal::NoUpToDateDisk
+                            if self.may_be_raised(old) && promotion.fence == Fence::Unasked =>
+                        {
+                            return Judgement::Fence(peer);
+                        }
+                        StateRefusal::PrimaryNop if promotion.fence == Fence::Unasked => return Judgement::Fence(peer),
+                        StateRefusal::PrimaryNop if promotion.force && !promotion.outdates_peer => {
+                            self.log(LogLevel::Warn, "Forced into split brain situation!");
+                            promotion.outdates_peer = true;
+                        }
+                        code => return Judgement::Refuse(self.explain_promotion(volume, peer, code)),
+                    }
+                }
+            }
+        }
+        Judgement::Go
+    }
+
+    /// The state rules' objection to the promotion of one volume, after applying the overrides decided so far.
+    fn state_against(&self, promotion: &Promotion, volume: usize, peer: usize) -> Option<StateRefusal> {
+        let old = self.view(volume, peer);
+        let is_current = promotion.makes_current(volume);
+        let disk = if is_current { DiskState::UpToDate } else { old.disk };
+        let wanted = View { role: Role::Primary, disk, pdsk: promotion.believed(old), ..old };
+        let code = transition(old, wanted, self.rules(volume), Origin::Wish).err()?;
+        // For data that the promotion makes UpToDate, only the peer's fencing state still matters.
+        (!is_current || code == StateRefusal::PrimaryNop).then_some(code)
+    }
+
+    /// True if the disk becomes UpToDate as soon as the absent peer is known not to be in use.
+    fn may_be_raised(&self, view: View) -> bool {
+        let has_policy = self.peers.iter().any(|peer| peer.settings.fencing != Fencing::DontCare);
+        has_policy && view.disk == DiskState::Consistent && view.conn < ConnectionState::Connected
+    }
+
+    /// The other Primary has no good disk either. Its applications would read this node's old data.
+    fn refuse_force_beside_primary(&self, volume: usize, peer: usize) -> Refusal {
+        let (resource, name) = (&self.settings.name, &self.peers[peer].settings.name);
+        let number = self.volumes[volume].settings.number;
+        let sentence = format!(
+            "cannot declare volume {number} UpToDate: {name} is Primary, and its applications would read this older data"
+        );
+        Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(format!("secondary {resource}    (on {name})"))
+    }
+
+    fn explain_promotion(&self, volume: usize, peer: usize, code: StateRefusal) -> Refusal {
+        let resource = &self.settings.name;
+        let number = self.volumes[volume].settings.number;
+        let disk = self.volumes[volume].disk_state;
+        let Some(towards) = self.peers.get(peer) else {
+            return Refusal::state(code, format!("{}; volume {number} is {disk}", code.text()));
+        };
+        let name = &towards.settings.name;
+        match code {
+            StateRefusal::TwoPrimaries => Refusal::state(code, format!("{}: {name} is Primary", code.text()))
+                .next(format!("secondary {resource}    (on {name})")),
+            StateRefusal::NoUpToDateDisk => {
+                let view = self.view(volume, peer);
+                let is_connected = view.conn >= ConnectionState::Connected;
+                let sentence = format!("{}: volume {number} is {disk} here and {} on {name}", code.text(), view.pdsk);
+                let next = if disk == DiskState::Diskless && view.pdsk <= DiskState::Failed && is_connected {
+                    format!("attach {resource}/{number}    (on the node whose disk was in use last)")
+                } else if disk == DiskState::Diskless {
+                    format!("attach {resource}/{number}")
+                } else if is_connected && view.pdsk <= DiskState::Failed {
+                    // Forcing this node would discard acknowledged writes that only the peer's disk has.
+                    let sentence = format!("{sentence}, where the disk that is not attached may hold newer data");
+                    let next = format!(
+                        "attach {resource}/{number}    (on {name}; if that disk is permanently lost: shimai \
+                         primary --force {resource})"
+                    );
+                    return Refusal::state(code, sentence).next(next);
+                } else if is_connected {
+                    format!("primary --force {resource}")
+                } else if view.conn == ConnectionState::StandAlone {
+                    format!("connect {resource}    (if there is no other copy: shimai primary --force {resource})")
+                } else {
+                    format!(
+                        "up {resource}    (on {name}; this node is already trying to connect; if there is no other \
+                         copy: shimai primary --force {resource})"
+                    )
+                };
+                Refusal::state(code, sentence).next(next)
+            }
+            StateRefusal::PrimaryNop => {
+                let found = towards.fence_words.as_deref().unwrap_or("its state is unknown");
+                Refusal::state(code, format!("{}: {found}", code.text())).next(format!(
+                    "up {resource}    (on {name}; if it is certainly not in use: shimai primary --force \
+                         {resource})"
+                ))
+            }
+            code => Refusal::state(code, code.text()).next(format!("why {resource}")),
+        }
+    }
+
+    /// Asks the peer to agree to the promotion, one volume at a time starting at `from`, then promotes.
+    fn agree_on_promotion(&mut self, from: usize) {
+        let Some(promotion) = self.commands.promotion.clone() else { return };
+        for volume in from..self.volumes.len() {
+            let asked = (0..self.peers.len()).find(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
+            if let Some(peer) = asked {
+                return self.ask_to_promote(volume, peer, promotion.forced[volume], promotion.id);
+            }
+        }
+        self.promote();
+    }
+
+    pub(in crate::replica) fn promotion_agreed(&mut self, volume: usize, id: CommandId) {
+        if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id == id) {
+            return self.agree_on_promotion(volume + 1);
+        }
+        // The promotion was cancelled meanwhile, but the peer now considers this node Primary.
+        self.tell_role();
+    }
+
+    /// Resends the state of all volumes, because the peer may have agreed to a promotion that does not happen.
+    fn tell_role(&mut self) {
+        for volume in 0..self.volumes.len() {
+            for peer in 0..self.peers.len() {
+                if self.view(volume, peer).conn >= ConnectionState::Connected {
+                    self.send_state(volume, peer);
+                }
+            }
+        }
+    }
+
+    /// Cancels an abandoned promotion, unless it has already forced data or changed the role.
+    fn end_abandoned_promotion(&mut self) {
+        let is_early = |promotion: &Promotion| promotion.given_up && promotion.superblocks_left == 0;
+        if self.role == Role::Primary || !self.commands.promotion.as_ref().is_some_and(is_early) {
+            return;
+        }
+        self.log(LogLevel::Info, "the promotion was cancelled, because its caller stopped waiting");
+        self.fail_promotion(Refusal::state(StateRefusal::InTransientState, "the promotion was cancelled"));
+    }
+
+    /// Fails the pending promotion, and notifies peers that may have agreed to it.
+    pub(in crate::replica) fn fail_promotion(&mut self, refusal: Refusal) {
+        if let Some(promotion) = self.commands.promotion.take() {
+            self.tell_role();
+            self.answer(promotion.id, Err(refusal));
+        }
+    }
+
+    /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
+    pub(in crate::replica) fn restart_promotion(&mut self) {
+        self.commands.rejudge_promotion = true;
+    }
+
+    /// Retries a refused promotion once the ping that it waited for has a result.
+    pub(in crate::replica) fn retry_promotion(&mut self) {
+        if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.waiting_for_ping) {
+            self.commands.rejudge_promotion = true;
+        }
+    }
+
+    /// Advances or finishes the pending promotion. Called at the end of each event.
+    pub(in crate::replica) fn settle_promotion(&mut self) {
+        self.end_abandoned_promotion();
+        let waits = self.commands.promotion.as_ref();
+        let fenced = waits.is_some_and(Promotion::is_fencing)
+            && self.peers.iter().all(|peer| peer.fence.is_none())
+            && !self.awaits_manager();
+        let drain = waits.is_some_and(|promotion| promotion.waiting_for_drain);
+        let ping = waits.is_some_and(|promotion| promotion.waiting_for_ping)
+            && self.peers.iter().all(|peer| peer.link().is_none());
+        if self.role == Role::Primary && (0..self.volumes.len()).all(|volume| !self.role_is_pending(volume)) {
+            return self.promotion_is_done();
+        }
+        if std::mem::take(&mut self.commands.rejudge_promotion) || drain || ping || fenced {
+            if let Some(promotion) = self.commands.promotion.as_mut() {
+                promotion.waiting_for_ping = false;
+                if fenced {
+                    promotion.fence = Fence::Answered;
+                }
+            }
+            self.judge_promotion();
+        }
+    }
+
+    /// Performs a promotion that all peers have agreed to. Forced volumes first get a new generation.
+    fn promote(&mut self) {
+        let Some(mut promotion) = self.commands.promotion.clone() else { return };
+        if let Some(volume) =
+            (0..self.volumes.len()).find(|volume| !promotion.makes_current(*volume) && !self.reaches_data(*volume))
+        {
+            // The disk was lost while the peer's agreement was pending.
+            let disk = self.volumes[volume].disk_state;
+            let number = self.volumes[volume].settings.number;
+            let sentence = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
+            return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, sentence));
+        }
+        let is_rival = |peer: &usize| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
+        if let Some(peer) = (0..self.peers.len()).find(is_rival) {
+            // A local P_STATE made the peer forget its agreement, and this node agreed to the peer's promotion before
+            // the reply arrived.
+            return self.fail_promotion(self.explain_promotion(0, peer, StateRefusal::TwoPrimaries));
+        }
+        let needs_peer =
+            |volume: usize| !promotion.makes_current(volume) && self.volumes[volume].disk_state != DiskState::UpToDate;
+        if (0..self.volumes.len()).any(needs_peer) && (0..self.peers.len()).any(|peer| self.waits_for_added(peer)) {
+            // The new role would end the connection to the only good copy.
+            let sentence = "a volume is growing, and the data is on the peer; try again";
+            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
+        }
+        // A handshake may have made the disk UpToDate meanwhile. A new generation that the peer lacks would then
+        // separate equal replicas.
+        let is_forced =
+            |volume: &usize| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;
+        let forced: Vec<usize> = (0..self.volumes.len()).filter(is_forced).collect();
+        if forced.iter().any(|volume| self.is_to_be_target(*volume)) {
+            let sentence =
+                "the peer's disk was attached in the meantime, and this disk is being resynced from it; try again";
+            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
+        }
+        if forced.is_empty() {
+            return self.take_role();
+        }
+        promotion.superblocks_left = forced.len();
+        self.commands.promotion = Some(promotion);
+        for volume in forced {
+            for peer in 0..self.peers.len() {
+                self.begin_generation(volume, peer);
+            }
+            self.volumes[volume].after_superblock(Then::Forced);
+        }
+    }
+
+    fn is_to_be_target(&self, volume: usize) -> bool {
+        let mut views = (0..self.peers.len()).map(|peer| self.view(volume, peer));
+        views.any(|view| view.conn > ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
+    }
+
+    /// True if the local disk or a connected peer's disk is UpToDate.
+    pub(in crate::replica) fn reaches_data(&self, volume: usize) -> bool {
+        let remote = (0..self.peers.len()).map(|peer| self.view(volume, peer));
+        self.volumes[volume].disk_state == DiskState::UpToDate
+            || remote.into_iter().any(|it| it.conn >= ConnectionState::Connected && it.pdsk == DiskState::UpToDate)
+    }
+
+    /// Continues once a forced generation is durable. The peer must receive it before the new role.
+    pub(in crate::replica) fn forced_generation_is_durable(&mut self, volume: usize) {
+        self.tell_generation(volume);
+        let Some(promotion) = self.commands.promotion.as_mut() else { return };
+        promotion.superblocks_left -= 1;
+        if promotion.superblocks_left == 0 {
+            self.take_role();
+        }
+    }
+
+    /// True if a forced promotion is about to make this volume UpToDate.
+    pub(in crate::replica) fn is_being_forced(&self, volume: usize) -> bool {
+        let promotion = self.commands.promotion.as_ref();
+        self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
+    }
+
+    fn take_role(&mut self) {
+        let Some(promotion) = self.commands.promotion.clone() else { return };
+        for volume in 0..self.volumes.len() {
+            for peer in 0..self.peers.len() {
+                let view = self.view(volume, peer);
+                let forced = promotion.forced[volume] && view.disk >= DiskState::Inconsistent;
+                // A disconnected node's Consistent disk becomes UpToDate through the promotion.
+                let raised = promotion.raised[volume] && view.disk == DiskState::Consistent;
+                let disk = if forced || raised { DiskState::UpToDate } else { view.disk };
+                let pdsk = promotion.believed(view);
+                self.change_fact(volume, peer, View { role: Role::Primary, disk, pdsk, ..view });
+            }
+        }
+        self.role = Role::Primary;
+        self.tell_role_of_further_volumes();
+        self.peers.iter_mut().for_each(|peer| peer.discard_my_data = false);
+        // From now on, applications may write beyond the size that the shrink requested.
+        self.volumes.iter_mut().for_each(|volume| volume.unanswered_shrink = None);
+        self.commands.promotion = Some(promotion);
+        for volume in (0..self.volumes.len()).filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
+            self.take_role_on_disk(volume);
+        }
+        if self.door.is_frozen() {
+            // The peer was lost while the promotion was being prepared.
+            (0..self.peers.len()).for_each(|peer| self.fence_lost_peer(peer));
+        }
+        (0..self.peers.len()).for_each(|peer| self.stop_waiting_for_added(peer));
+    }
+
+    fn take_role_on_disk(&mut self, volume: usize) {
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            generation::become_primary(&mut disk.superblock.generations);
+        }
+        for peer in 0..self.peers.len() {
+            let view = self.view(volume, peer);
+            if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
+                self.part_from_reader(volume, peer);
+                if self.door.counts(peer) {
+                    // The peer may hold a newer grant by now, so the cluster log decides whether this node continues.
+                    self.go_on_alone(volume, peer);
+                } else {
+                    self.begin_generation_alone(volume, peer);
+                }
+            }
+        }
+        let version = self.superblock_changed(volume);
+        self.volumes[volume].promotion_gate = version;
+        self.volumes[volume].after_superblock(Then::Promoted);
+    }
+
+    /// True if no request may start, because the Primary role is not durable yet or a demotion is pending.
+    pub(in crate::replica) fn promotion_is_pending(&self, volume: usize) -> bool {
+        self.role_is_pending(volume) || self.commands.demotion.is_some()
+    }
+
+    fn role_is_pending(&self, volume: usize) -> bool {
+        let state = &self.volumes[volume];
+        let durable = |version| state.disk.as_ref().is_none_or(|disk| disk.writer.is_durable(version));
+        state.has_disk() && state.promotion_gate.is_some_and(|version| !durable(version))
+    }
+
+    pub(in crate::replica) fn promoted_on_disk(&mut self, volume: usize) {
+        self.volumes[volume].promotion_gate = None;
+        self.settle_blocked(volume);
+    }
+
+    /// Fails a forced promotion whose disk was lost while its generation was being written.
+    pub(in crate::replica) fn promotion_lost_disk(&mut self, volume: usize) {
+        self.volumes[volume].promotion_gate = None;
+        let waits = self.commands.promotion.as_ref();
+        if self.role == Role::Primary || !waits.is_some_and(|promotion| promotion.forced[volume]) {
+            return;
+        }
+        if let Some(promotion) = self.commands.promotion.take() {
+            let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, "the disk failed during the promotion");
+            self.answer(promotion.id, Err(refusal));
+        }
+    }
+
+    fn promotion_is_done(&mut self) {
+        if let Some(promotion) = self.commands.promotion.take() {
+            self.log(LogLevel::Info, "this node is Primary");
+            self.answer(promotion.id, Ok(()));
+        }
+    }
+
+    pub(in crate::replica) fn begin_demotion(&mut self, id: CommandId) {
+        if self.role == Role::Secondary && self.commands.promotion.is_none() {
+            return self.answer(id, Ok(()));
+        }
+        if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
+            return self.answer(id, Err(refusal));
+        }
+        if let Some(refusal) = self.refuse_while_open().filter(|_| self.commands.leaving_clients != Some(id)) {
+            return self.answer(id, Err(refusal));
+        }
+        self.commands.demotion = Some(id);
+    }
+
+    /// Performs the pending demotion once no I/O is in flight. Called at the end of each event.
+    pub(in crate::replica) fn settle_demotion(&mut self) {
+        let is_stuck = self.has_lost_every_copy();
+        let has_a_successor = self.door.is_managed() && !self.door.is_over() && (is_stuck || !self.reaches_all_data());
+        let left = self.commands.leaving_clients.filter(|_| has_a_successor);
+        if let Some(id) = self.commands.demotion.take_if(|id| left == Some(*id)) {
+            // Requests that wait for data can never complete here, and the successor has the data.
+            self.abdicate(id);
+        }
+        let Some(id) = self.commands.demotion else { return };
+        // The clients left without a flush that would have waited for these writes.
+        (0..self.volumes.len()).for_each(|volume| self.give_up_owed(volume));
+        // The role must not change during a handshake.
+        let busy = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer))
+            || self.awaits_manager()
+            || (0..self.volumes.len()).any(|volume| !self.is_quiet(volume))
+            || self.peers.iter().any(|peer| peer.log.len() > 0)
+            || !self.writes.is_empty();
+        if busy {
+            (0..self.peers.len()).for_each(|peer| self.close_epoch(peer));
+            return;
+        }
+        self.commands.demotion = None;
+        let leaves_clients = self.door.is_over() || self.commands.leaving_clients == Some(id);
+        if let Some(refusal) = self.refuse_while_open().filter(|_| !leaves_clients) {
+            // A client opened a volume meanwhile. A Primary's data is never discarded.
+            self.peers.iter_mut().for_each(|peer| peer.discard_my_data = false);
+            return self.answer(id, Err(refusal));
+        }
+        self.demote(id);
+    }
+
+    fn demote(&mut self, id: CommandId) {
+        self.thaw_for_demotion();
+        for volume in 0..self.volumes.len() {
+            if self.door.is_over() {
+                // Writes that waited for the log or for each other have since reached only this disk.
+                self.mark_unanswered(volume);
+            }
+            if let Some(disk) = self.volumes[volume].disk.as_mut() {
+                generation::become_secondary(&mut disk.superblock.generations);
+            }
+        }
+        for volume in 0..self.volumes.len() {
+            for peer in 0..self.peers.len() {
+                let view = self.view(volume, peer);
+                self.change_fact(volume, peer, View { role: Role::Secondary, susp_nod: false, ..view });
+            }
+        }
+        self.role = Role::Secondary;
+        self.end_tenure();
+        self.outdate_stale_disks();
+        self.rejoin = None;
+        self.volumes.iter_mut().for_each(|volume| volume.is_missing_writes = false);
+        self.tell_role_of_further_volumes();
+        self.log(LogLevel::Info, "this node is Secondary");
+        let disks: Vec<usize> = (0..self.volumes.len()).filter(|volume| self.volumes[*volume].has_disk()).collect();
+        if disks.is_empty() {
+            return self.answer(id, Ok(()));
+        }
+        self.commands.demoted.push((id, disks.len()));
+        for volume in &disks {
+            // Write the bitmap first: the activity log covers it only while PRIMARY_IND is set.
+            if let Some(disk) = self.volumes[*volume].disk.as_mut() {
+                disk.after_pages(Then::DemotedPages);
+            }
+        }
+    }
+
+    pub(in crate::replica) fn demoted_pages(&mut self, volume: usize) {
+        self.after_superblock(volume, Then::Demoted);
+    }
+
+    pub(in crate::replica) fn demoted_on_disk(&mut self) {
+        let Some((_, left)) = self.commands.demoted.first_mut() else { return };
+        *left -= 1;
+        if *left == 0 {
+            let (id, _) = self.commands.demoted.remove(0);
+            self.answer(id, Ok(()));
+        }
+    }
+}
+
+fn may_be_forced(disk: DiskState) -> bool {
+    (DiskState::Inconsistent..DiskState::UpToDate).contains(&disk)
+}

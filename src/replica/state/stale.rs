@@ -1,0 +1,419 @@
+//! Keeps a stale disk from becoming UpToDate while the newer disk is detached or out of reach.
+//!
+//! DRBD compares generations only between two attached disks. Here each node also remembers the generations of its own last
+//! disk and of the peer's. With [`Features::LAST_DISK`], a node without a disk sends its record before each state packet:
+//!
+//! ```text
+//! the peer's detached disk is    a Secondary's disk           a Primary's disk
+//! equal or older                 UpToDate                     UpToDate
+//! equal when an earlier process  as its metadata says         as its metadata says
+//!   recorded it
+//! not known                      Consistent                   as its metadata says
+//! diverged                       Consistent                   UpToDate
+//! newer                          Outdated                     refused
+//! ```
+//!
+//! A disk that is attached without a connection is Outdated if the peer's was last seen with a newer generation.
+//!
+//! Under a cluster manager none of this applies: the manager's record says which copies are in sync.
+//!
+//! Not here: the comparison (`generation::freshness`), the record on storage (`known_generations`).
+
+use super::View;
+use crate::control::refusal::StateRefusal;
+use crate::generation::{self, Freshness, LastDisk, RefuseReason, Tuple};
+use crate::metadata::flags::DeviceFlags;
+use crate::model::generation_id::GenerationId;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::admin::refusal::Refusal;
+use crate::wire::framing::{Features, Stream};
+use crate::wire::packet::{Packet, UuidFlags, Uuids};
+
+/// What a node knows about both disks of a volume, attached or not.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct LastDisks {
+    /// This node's disk, as of its last durable generation.
+    pub(in crate::replica) own: LastDisk,
+    /// The generations that the peer's disk had most recently, if it was consistent.
+    pub(in crate::replica) peer: Option<Tuple>,
+    /// A generation that this Primary began and has acknowledged no write under. If the disk fails in that state, the peer's
+    /// disk has every write.
+    unused: Option<UnusedGeneration>,
+    /// This Primary has been connected to an UpToDate disk since its promotion.
+    has_used_peer: bool,
+    /// The last connection had [`Features::LAST_DISK`].
+    peer_sends_records: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct UnusedGeneration {
+    id: GenerationId,
+    parent: GenerationId,
+}
+
+/// A tuple without the parts that change from write to write.
+fn identifiers(current: GenerationId, bitmap: GenerationId, history: [GenerationId; 2]) -> Tuple {
+    let plain = |id: GenerationId| id.with_primary_flag(false);
+    Tuple { current: plain(current), bitmap: plain(bitmap), history: history.map(plain), ..Tuple::default() }
+}
+
+/// Whether the peer's own `record` of its disk replaces what this node has `seen` of it. The two can look unrelated, because
+/// resyncs push a generation out of the history.
+fn supersedes(record: &Tuple, seen: &Tuple) -> bool {
+    !record.current.same_as(seen.current) && !generation::is_older(record, seen)
+}
+
+fn encode(record: LastDisk) -> Uuids {
+    let Tuple { current, bitmap, history, .. } = record.tuple().unwrap_or_default();
+    let is_exact = matches!(record, LastDisk::Exact(_) | LastDisk::NothingNewer);
+    let flags = if is_exact { UuidFlags::DETACHED.with(UuidFlags::EXACT) } else { UuidFlags::DETACHED };
+    Uuids { current, bitmap, history, dirty_bits: 0, flags }
+}
+
+fn decode(uuids: &Uuids) -> LastDisk {
+    let tuple = identifiers(uuids.current, uuids.bitmap, uuids.history);
+    match (uuids.flags.contains(UuidFlags::EXACT), tuple.current.is_none()) {
+        (true, false) => LastDisk::Exact(tuple),
+        (true, true) => LastDisk::NothingNewer,
+        (false, false) => LastDisk::Recorded(tuple),
+        (false, true) => LastDisk::Unknown,
+    }
+}
+
+/// Keeping the records.
+impl Resource {
+    /// Whether both ends of this connection send and use the records.
+    pub(in crate::replica) fn exchanges_last_disk(&self, peer: usize) -> bool {
+        self.tracks_last_disks() && self.has_feature(peer, Features::LAST_DISK)
+    }
+
+    pub(in crate::replica) fn tracks_last_disks(&self) -> bool {
+        !self.door.is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
+    }
+
+    fn own_identifiers(&self, volume: usize) -> Option<Tuple> {
+        let own = self.tracks_last_disks().then(|| self.own_tuple(volume, 0)).flatten()?;
+        Some(identifiers(own.current, own.bitmap, own.history))
+    }
+
+    /// Called when an attach has read the superblock. What it found counts even if the attach fails later.
+    pub(in crate::replica) fn record_disk_found(&mut self, volume: usize) {
+        self.undo_unused_generation(volume);
+        let Some(found) = self.own_identifiers(volume) else { return };
+        let is_consistent =
+            self.superblock(volume).is_some_and(|superblock| superblock.flags.contains(DeviceFlags::CONSISTENT));
+        let records = &mut self.volumes[volume].records;
+        let is_newer = records.peer.is_some_and(|peer| generation::is_older(&peer, &found));
+        if is_consistent && (records.own != LastDisk::NothingNewer || is_newer) {
+            records.own = LastDisk::Exact(found);
+        }
+    }
+
+    /// Records the disk that is or was in `state`, unless its generation is not durable yet.
+    pub(in crate::replica) fn record_own_disk(&mut self, volume: usize, state: DiskState) {
+        let Some(own) = self.own_identifiers(volume).filter(|_| !self.is_gated(volume)) else { return };
+        match state {
+            DiskState::Inconsistent => self.volumes[volume].records.own = LastDisk::NothingNewer,
+            state if state > DiskState::Inconsistent => self.volumes[volume].records.own = LastDisk::Exact(own),
+            _ => {}
+        }
+    }
+
+    /// Called for every change of state, before the peer is notified of it.
+    pub(in crate::replica) fn record_state_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        let uses_peer = new.conn >= ConnectionState::Connected && new.pdsk == DiskState::UpToDate;
+        let records = &mut self.volumes[volume].records;
+        records.has_used_peer = new.role == Role::Primary && (records.has_used_peer || uses_peer);
+        if old.disk >= DiskState::Inconsistent && new.disk <= DiskState::Failed {
+            self.record_own_disk(volume, old.disk);
+            self.fall_back_to_parent_generation(volume, peer, old);
+        }
+    }
+
+    /// The peer has sent the generations of its attached disk.
+    pub(in crate::replica) fn record_peer_disk(&mut self, volume: usize, peer: usize, uuids: &Uuids) {
+        self.peers[peer].volumes[volume].detached_disk = LastDisk::Unknown;
+        let link = self.peers[peer].link();
+        if link.and_then(|link| link.peer_protocol.as_ref()).is_some_and(|protocol| protocol.dry_run) {
+            return;
+        }
+        let counts = self.tracks_last_disks()
+            && self.has_feature(peer, Features::WORDS)
+            && !uuids.flags.contains(UuidFlags::INCONSISTENT);
+        let peer_sends_records = self.exchanges_last_disk(peer);
+        let records = &mut self.volumes[volume].records;
+        records.peer = counts.then(|| identifiers(uuids.current, uuids.bitmap, uuids.history));
+        records.peer_sends_records = peer_sends_records;
+    }
+
+    /// The peer has sent the record of its detached disk.
+    pub(in crate::replica) fn on_last_disk(&mut self, volume: usize, peer: usize, uuids: &Uuids) {
+        let record = decode(uuids);
+        self.peers[peer].volumes[volume].detached_disk = record;
+        let records = &mut self.volumes[volume].records;
+        records.peer_sends_records = true;
+        match record {
+            LastDisk::Exact(_) | LastDisk::NothingNewer => records.peer = record.tuple(),
+            LastDisk::Recorded(tuple) if records.peer.is_none_or(|seen| supersedes(&tuple, &seen)) => {
+                records.peer = Some(tuple);
+            }
+            LastDisk::Recorded(_) | LastDisk::Unknown => {}
+        }
+    }
+
+    /// Sends the record of this node's disk if that is not attached. A state packet follows.
+    pub(in crate::replica) fn send_last_disk(&mut self, volume: usize, peer: usize) {
+        if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_last_disk(peer) {
+            self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.own_record(volume))));
+        }
+    }
+
+    fn own_record(&self, volume: usize) -> LastDisk {
+        match self.volumes[volume].records.own {
+            LastDisk::Unknown if self.is_client(volume) => LastDisk::NothingNewer,
+            record => record,
+        }
+    }
+
+    /// The peer calls its disk UpToDate although it has received this node's record: the disk was found current, or an operator
+    /// has promoted it. From then on this node's detached disk has nothing that counts.
+    pub(in crate::replica) fn accept_peer_data(&mut self, volume: usize, peer: usize, word: StateWord) {
+        let view = self.view(volume, peer);
+        let has_record =
+            word.conn() >= ConnectionState::Connected.number() && word.pdsk() <= DiskState::Failed.number();
+        let is_current = word.disk() == DiskState::UpToDate.number() && view.pdsk == DiskState::UpToDate;
+        if has_record && is_current && view.disk == DiskState::Diskless && self.exchanges_last_disk(peer) {
+            self.volumes[volume].records.own = LastDisk::NothingNewer;
+        }
+    }
+}
+
+/// Using the records.
+impl Resource {
+    /// Whether the peer's disk was last seen with data that this node's disk lacks.
+    pub(in crate::replica) fn is_known_stale(&self, volume: usize) -> bool {
+        let Some((own, peer)) = self.own_identifiers(volume).zip(self.volumes[volume].records.peer) else {
+            return false;
+        };
+        // A continuation holds only this Primary's own writes, and `left_behind` says whether there are any.
+        let is_own_writes = self.role == Role::Primary && generation::is_continuation_of(peer.current, own.current);
+        generation::is_older(&own, &peer) && !is_own_writes
+    }
+
+    /// Outdates the disks of a disconnected Secondary that are known to be stale.
+    pub(in crate::replica) fn outdate_stale_disks(&mut self) {
+        let is_alone = self.peers.iter().all(|peer| peer.link().is_none());
+        for volume in 0..self.volumes.len() {
+            let is_trusted = self.volumes[volume].disk_state > DiskState::Outdated;
+            if is_alone && is_trusted && self.role == Role::Secondary && self.is_known_stale(volume) {
+                self.log_stale_disk(volume);
+                self.set_disk_state(volume, DiskState::Outdated);
+            }
+        }
+    }
+
+    pub(in crate::replica) fn log_stale_disk(&mut self, volume: usize) {
+        let (number, name) = (self.volumes[volume].settings.number, &self.peers[0].settings.name);
+        self.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
+    }
+
+    /// Whether the peer's record proves that its detached disk has nothing that this node's disk lacks.
+    pub(in crate::replica) fn is_proven_current(&self, volume: usize, peer: usize) -> bool {
+        let record = self.peers[peer].volumes[volume].detached_disk;
+        let is_current = |own: Tuple| generation::freshness(&own, record) == Freshness::Current;
+        matches!(record, LastDisk::Exact(_))
+            && self.exchanges_last_disk(peer)
+            && self.own_identifiers(volume).is_some_and(is_current)
+    }
+
+    pub(in crate::replica) fn is_connected_with_records(&self, volume: usize) -> bool {
+        let is_connected = |peer: usize| self.view(volume, peer).conn >= ConnectionState::Connected;
+        (0..self.peers.len()).any(|peer| is_connected(peer) && self.exchanges_last_disk(peer))
+    }
+
+    /// Whether a Primary may attach a disk that might lack writes, because the peer's disk is not UpToDate either and a handshake
+    /// can find the newer one. Without this, each disk would wait for the other.
+    pub(in crate::replica) fn may_compare_with_stale_peer(&self, volume: usize) -> bool {
+        let exposed = self.volumes[volume].exposed;
+        self.is_connected_with_records(volume)
+            && matches!(self.view(volume, 0).pdsk, DiskState::Outdated | DiskState::Consistent)
+            && self.own_identifiers(volume).is_some_and(|own| own.current.same_as(exposed))
+    }
+
+    /// A Primary serves again from a disk that failed while the peer's seemed good. That disk may have lost unflushed writes.
+    pub(in crate::replica) fn report_lost_cache(&mut self, volume: usize) {
+        let state = &mut self.volumes[volume];
+        if self.role == Role::Primary && state.left_behind && state.writes_flushed < state.writes_cached {
+            state.writes_flushed = state.writes_cached;
+            self.note_missing(volume);
+        }
+    }
+
+    /// Returns the state of this node's disk beside a peer without one. `disk` is what the disk's own metadata says, and
+    /// `arrives` is true when the disk or the connection is new. `None`: the disk is stale and this node is Primary.
+    pub(in crate::replica) fn state_beside_diskless_peer(
+        &mut self,
+        volume: usize,
+        peer: usize,
+        disk: DiskState,
+        arrives: bool,
+    ) -> Option<DiskState> {
+        let is_judged = disk >= DiskState::Consistent && self.exchanges_last_disk(peer);
+        let Some(own) = self.own_identifiers(volume).filter(|_| is_judged) else { return Some(disk) };
+        let record = self.peers[peer].volumes[volume].detached_disk;
+        let freshness = generation::freshness(&own, record);
+        let is_stale = self.is_known_stale(volume);
+        Some(match (self.role, freshness) {
+            (Role::Primary, _) if is_stale && arrives => return None,
+            (Role::Primary, _) if is_stale => disk,
+            (Role::Secondary, Freshness::Unproven) if !is_stale && arrives && record == LastDisk::Unknown => {
+                DiskState::Consistent
+            }
+            (_, Freshness::Unproven) if !is_stale => disk,
+            (Role::Primary, _) => DiskState::UpToDate,
+            _ if is_stale || freshness == Freshness::Stale => {
+                self.log_stale_disk(volume);
+                DiskState::Outdated
+            }
+            (_, Freshness::Diverged) if arrives => DiskState::Consistent,
+            (_, Freshness::Current) => DiskState::UpToDate,
+            _ => disk,
+        })
+    }
+
+    /// The mirror of [`Self::state_beside_diskless_peer`] on the node without a disk. The peer has sent `disk` before it could
+    /// use this node's record. Where the record decides nothing, the peer's next state packet does.
+    pub(in crate::replica) fn state_of_arriving_disk(
+        &self,
+        volume: usize,
+        peer: usize,
+        role: Role,
+        disk: DiskState,
+    ) -> DiskState {
+        let is_judged = self.volumes[volume].disk_state < DiskState::Negotiating
+            && disk >= DiskState::Consistent
+            && self.exchanges_last_disk(peer);
+        let Some(theirs) = self.peer_tuple(volume, peer).filter(|_| is_judged) else { return disk };
+        let record = self.own_record(volume);
+        match (role, generation::freshness(&theirs, record)) {
+            (_, Freshness::Current) => DiskState::UpToDate,
+            (Role::Secondary, Freshness::Unproven) if record == LastDisk::Unknown => DiskState::Consistent,
+            (Role::Primary, Freshness::Diverged) | (_, Freshness::Unproven) => disk,
+            (_, Freshness::Diverged) => DiskState::Consistent,
+            (_, Freshness::Stale) => DiskState::Outdated,
+        }
+    }
+
+    /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
+    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: usize) -> Refusal {
+        let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
+        let sentence = format!("{}: this disk is {}, and this node is Primary", code.text(), state.remembered);
+        let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
+        Refusal::state(code, sentence).next(next)
+    }
+
+    /// Whether this node has begun a generation without a peer that it still sees as UpToDate. That peer has refused a write, and
+    /// its state packet has not arrived yet.
+    pub(in crate::replica) fn has_left_peer_behind(&self, volume: usize) -> bool {
+        self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none()) && self.is_good_there(volume, 0)
+    }
+
+    /// A Primary with a stale disk has met the node whose detached disk is newer. Its data cannot be replaced while it is Primary.
+    pub(in crate::replica) fn refuse_as_stale_primary(&mut self, peer: usize) {
+        self.stand_alone(peer, &RefuseReason::PrimaryWouldBecomeTarget.to_string());
+    }
+}
+
+/// A Primary that loses both its disk and its connection.
+impl Resource {
+    /// Returns the identifier for the generation that begins now, from `random`. A Secondary that continues for a Primary without
+    /// a disk makes it a continuation, so that the Primary recognises it even if the connection ends before it is sent.
+    pub(in crate::replica) fn name_generation(&mut self, volume: usize, peer: usize, random: u64) -> u64 {
+        let Some(own) = self.own_identifiers(volume) else { return random };
+        let is_ordinary = !self.is_being_forced(volume)
+            && !own.current.is_just_created()
+            && !Mutant::DisklessPrimaryRefusesGeneration.active();
+        let records = &mut self.volumes[volume].records;
+        if !is_ordinary || !records.peer_sends_records {
+            return random;
+        }
+        if self.role != Role::Primary {
+            return generation::continuation_of(own.current, random);
+        }
+        // Writes of a second Primary set no bits here, so an empty bitmap would prove nothing.
+        let may_be_undone = own.bitmap.is_none() && !self.peers[peer].settings.allow_two_primaries;
+        records.unused = may_be_undone.then_some(UnusedGeneration { id: GenerationId(random), parent: own.current });
+        random
+    }
+
+    /// Whether the current generation is a continuation. A promotion must rename it, since other writes follow.
+    pub(in crate::replica) fn has_continuation(&self, volume: usize) -> bool {
+        self.own_identifiers(volume).filter(|own| !own.bitmap.is_none()).is_some_and(|own| {
+            [own.bitmap, own.history[0]].into_iter().any(|parent| generation::is_continuation_of(own.current, parent))
+        })
+    }
+
+    /// Whether the peer's `generation` holds the data that this Primary's applications know, plus only their own writes.
+    pub(in crate::replica) fn continues_exposed_data(
+        &self,
+        volume: usize,
+        peer: usize,
+        generation: GenerationId,
+    ) -> bool {
+        let state = &self.volumes[volume];
+        state.records.has_used_peer
+            && state.disk_state < DiskState::Inconsistent
+            && !self.peers[peer].volumes[volume].went_ahead
+            && self.exchanges_last_disk(peer)
+            && generation::is_continuation_of(generation, state.exposed)
+    }
+
+    /// A Primary's disk is gone. If no write was acknowledged under its generation, applications know only the parent generation.
+    fn fall_back_to_parent_generation(&mut self, volume: usize, peer: usize, old: View) {
+        let unused = self.volumes[volume].records.unused.take();
+        let Some((unused, own)) = unused.zip(self.own_identifiers(volume)) else { return };
+        let is_unwritten =
+            self.bits_left(volume, peer) == 0 && self.writes.iter().all(|(_, write)| write.volume != volume);
+        let is_unused = (old.role, old.disk) == (Role::Primary, DiskState::UpToDate)
+            && unused.id.same_as(own.current)
+            && unused.parent.same_as(own.bitmap)
+            && (is_unwritten || self.is_gated(volume));
+        if is_unused {
+            let state = &mut self.volumes[volume];
+            state.exposed = unused.parent;
+            state.records.own = LastDisk::Exact(identifiers(unused.parent, GenerationId::NONE, own.history));
+            state.records.unused = Some(unused);
+        }
+    }
+
+    /// The peer may have continued from the parent generation since. A disk that kept the unused one would look like a split brain.
+    fn undo_unused_generation(&mut self, volume: usize) {
+        let Some(unused) = self.volumes[volume].records.unused else { return };
+        let index = self.generation_index(volume, 0);
+        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        let generations = &mut disk.superblock.generations;
+        if unused.id.same_as(generations.current) && unused.parent.same_as(generations.bitmap[index]) {
+            generations.current = unused.parent.with_primary_flag(generations.current.primary_flag());
+            generations.bitmap[index] = GenerationId::NONE;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_record_supersedes_what_was_seen_unless_it_is_equal_or_older() {
+        let tuple = |current, bitmap, history| {
+            identifiers(GenerationId(current), GenerationId(bitmap), [GenerationId(history), GenerationId::NONE])
+        };
+        let (seen, child, unrelated) =
+            (tuple(0x1000, 0, 0x900), tuple(0x2000, 0x1000, 0x900), tuple(0x7000, 0x6000, 0x5000));
+        assert!(supersedes(&child, &seen) && supersedes(&unrelated, &seen));
+        assert!(!supersedes(&seen, &seen) && !supersedes(&seen, &child));
+    }
+}
