@@ -14,11 +14,11 @@ use super::{Action, Controller, Force, Level};
 use crate::agent::{Answer, Call};
 use crate::effective::{SERVING, diskless, has_grants, resource_of};
 use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, Step};
-use crate::model::mutants::Mutant;
 use crate::state::Entry;
 use crate::status::code;
 use shimai_model::ids::Ticket;
 use shimai_model::member::Introduction;
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 mod comparison;

@@ -22,10 +22,10 @@ use super::errand::{Errand, Errands};
 use super::{Demand, Key, Ticket, Wish};
 use crate::agent::answer;
 use crate::history::Report;
-use crate::model::mutants::Mutant;
 use crate::plan::{Plan, Task};
 use crate::state::{ClusterState, LeaderId};
 use crate::status::{Moment, Record};
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 pub use status::RoundStatus;

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::device::{Device, Verb};
-use crate::model::mutants::Mutant;
+use shimai_model::mutants::Mutant;
 
 /// The requested fence action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,9 +15,9 @@ use std::time::Duration;
 use super::lease::{Answer, Permit, Renewal, Timing};
 use super::record::{Entry, Grantee};
 use super::seat::{Context, Seat, Step};
-use crate::model::mutants::Mutant;
 use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// An input to the holder state machine.

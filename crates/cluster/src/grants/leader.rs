@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::lease::{Answer, Renewal, Timing};
 use super::next_generation;
 use super::record::{Entry, Grantee, Record};
-use crate::model::mutants::Mutant;
 use crate::state::{ClusterState, Incarnation, LeaderId};
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// An input to the leader's grant state machine.

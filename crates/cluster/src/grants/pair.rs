@@ -24,10 +24,10 @@ use super::next_generation;
 use super::record::Grantee;
 use super::register::{Mark, Register, Vote};
 use crate::fencing::delay::{Side, priority};
-use crate::model::mutants::Mutant;
 use crate::state::{Charter, ClusterState, Incarnation};
 use crate::status::Moment;
 use crate::{effective, schedule};
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// The delay before an unconfirmed fence request, or an `Arm` proposal, is repeated.

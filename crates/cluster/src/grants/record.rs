@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::model::mutants::Mutant;
 use crate::state::{Incarnation, LeaderId};
+use shimai_model::mutants::Mutant;
 
 /// The grant record of one resource in the cluster log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

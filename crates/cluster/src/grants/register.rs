@@ -19,8 +19,8 @@
 
 use std::time::Duration;
 
-use crate::model::mutants::Mutant;
 use crate::state::Charter;
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// How often an unchanged mark is rewritten, so that a failed disk is detected before it is needed.

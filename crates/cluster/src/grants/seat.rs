@@ -19,9 +19,9 @@ use super::holder::{Action, Settings};
 use super::lease::Permit;
 use super::next_generation;
 use super::record::{Claim, Entry, Grantee, Record};
-use crate::model::mutants::Mutant;
 use crate::state::Incarnation;
 use shimai_model::ids::Ticket;
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// A step in the promotion or demotion of a resource.
