@@ -20,7 +20,7 @@ impl Resource {
             let sent = write.epoch.iter().any(Option::is_some);
             assert!(!(write.completed && !sent && write.local != Local::Running), "a write that is over is forgotten");
         }
-        for (number, volume) in self.volumes.iter().enumerate() {
+        for (number, volume) in self.volumes.entries() {
             if let Some(disk) = volume.disk.as_ref().filter(|_| volume.has_disk()) {
                 disk.log.check();
                 let running = writes().any(|(_, write)| write.volume == number && write.pin == Some(disk.incarnation));
@@ -30,8 +30,8 @@ impl Resource {
             }
             assert!(volume.disk_state != DiskState::UpToDate || volume.disk.is_some(), "UpToDate needs a disk");
         }
-        for (number, peer) in self.peers.iter().enumerate() {
-            for (volume, at) in peer.volumes.iter().enumerate() {
+        for (number, peer) in self.peers.entries() {
+            for (volume, at) in peer.volumes.entries() {
                 let conn = self.view(volume, number).conn;
                 assert!(
                     at.verify.is_some() == is_verify(conn),

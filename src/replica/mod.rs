@@ -28,6 +28,7 @@ pub mod settings;
 mod admin;
 mod connection;
 mod disk;
+mod index;
 mod invariants;
 mod lease;
 mod random;
@@ -72,6 +73,7 @@ use self::volume::{Owner, Pending, Ticketed, Volume};
 use crate::model::ids::{RequestId, Ticket};
 use crate::model::state::{Role, StateWord};
 use crate::model::time::{Instant, earlier};
+use crate::replica::index::{IndexVec, KeyedSlab, PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
 
 /// The size of the buffer from which encoded packet headers are split. It lasts for hundreds of packets; without
 /// preallocation each packet would allocate its own.
@@ -90,15 +92,15 @@ pub struct Resource {
     rejoin: Option<connection::rejoin::Rejoin>,
     /// True while `Down` runs: no new connection or request is accepted.
     going_down: bool,
-    volumes: Vec<Volume>,
-    peers: Vec<Peer>,
+    volumes: IndexVec<VolumeIndex, Volume>,
+    peers: IndexVec<PeerIndex, Peer>,
     /// Application write requests in progress, each split into pieces.
     requests: Slab<request::Parent>,
     /// Pieces of writes of applications, until the peer has confirmed their epoch.
-    writes: Slab<request::Write>,
+    writes: KeyedSlab<WriteKey, request::Write>,
     reads: Slab<request::read::Read>,
     late_reads: Vec<request::read::LateRead>,
-    peer_writes: Slab<receiver::peer_write::PeerWrite>,
+    peer_writes: KeyedSlab<PeerWriteKey, receiver::peer_write::PeerWrite>,
     peer_reads: Slab<receiver::peer_read::PeerRead>,
     resync_reads: Slab<resync::source::SourceRead>,
     resync_writes: Slab<resync::target::TargetWrite>,
@@ -132,11 +134,11 @@ pub struct Resource {
     /// Encoded headers; split off packet by packet.
     out: BytesMut,
     /// Owners whose range lock has been granted, with their volumes. They run at the end of the event.
-    ready: VecDeque<(usize, Owner)>,
+    ready: VecDeque<(VolumeIndex, Owner)>,
     /// True if the state changed in a way that needs another pass of `settle`.
     stirred: bool,
     /// Deferred peer states from aborted resyncs, still to be applied: volume, peer, state.
-    late_words: VecDeque<(usize, usize, StateWord)>,
+    late_words: VecDeque<(VolumeIndex, PeerIndex, StateWord)>,
     /// Where actions go while an event is handled.
     actions: Vec<Action>,
 }
@@ -150,7 +152,7 @@ impl Resource {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         assert!(settings.peers.len() <= PEERS_MAX, "more peers than the protocol's rules cover");
-        let volumes: Vec<_> = settings.volumes.iter().cloned().map(Volume::new).collect();
+        let volumes: IndexVec<_, _> = settings.volumes.iter().cloned().map(Volume::new).collect();
         let peers = settings.peers.iter().map(|peer| Peer::new(peer.clone(), volumes.len())).collect();
         Self {
             role: Role::Secondary,
@@ -161,10 +163,10 @@ impl Resource {
             volumes,
             peers,
             requests: Slab::new(),
-            writes: Slab::new(),
+            writes: KeyedSlab::default(),
             reads: Slab::new(),
             late_reads: Vec::new(),
-            peer_writes: Slab::new(),
+            peer_writes: KeyedSlab::default(),
             peer_reads: Slab::new(),
             resync_reads: Slab::new(),
             resync_writes: Slab::new(),
@@ -209,22 +211,22 @@ impl Resource {
             Event::CommandGivenUp(id) => self.give_up_command(id),
             Event::Disk { ticket, result } => self.on_disk(ticket, result),
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
-            Event::SnapshotFound { volume, found } => self.on_snapshot_found(volume, found),
-            Event::SnapshotNumbersTaken { volume, last } => self.volumes[volume].snapshots.skip_to(last),
-            Event::SnapshotExpired { volume, number } => self.on_snapshot_expired(volume, number),
-            Event::GenerationsNoted { volume, began } => self.volumes[volume].generations_began = began,
-            Event::CheckpointsFound { volume, kept } => self.volumes[volume].checkpoints.kept = kept,
-            Event::UndoRead { id, volume, range } => self.on_undo_request(id, volume, range),
-            Event::Dialled { peer, socket } => self.on_dialled(peer, socket),
-            Event::DialFailed { peer, reason } => self.on_dial_failed(peer, &reason),
-            Event::Accepted { peer, socket } => self.on_accepted(peer, socket),
+            Event::SnapshotFound { volume, found } => self.on_snapshot_found(VolumeIndex(volume), found),
+            Event::SnapshotNumbersTaken { volume, last } => self.volumes[VolumeIndex(volume)].snapshots.skip_to(last),
+            Event::SnapshotExpired { volume, number } => self.on_snapshot_expired(VolumeIndex(volume), number),
+            Event::GenerationsNoted { volume, began } => self.volumes[VolumeIndex(volume)].generations_began = began,
+            Event::CheckpointsFound { volume, kept } => self.volumes[VolumeIndex(volume)].checkpoints.kept = kept,
+            Event::UndoRead { id, volume, range } => self.on_undo_request(id, VolumeIndex(volume), range),
+            Event::Dialled { peer, socket } => self.on_dialled(PeerIndex(peer), socket),
+            Event::DialFailed { peer, reason } => self.on_dial_failed(PeerIndex(peer), &reason),
+            Event::Accepted { peer, socket } => self.on_accepted(PeerIndex(peer), socket),
             Event::Received { socket, bytes } => self.on_received(socket, bytes),
             Event::Sent { socket, total } => self.on_sent(socket, total),
             Event::Closed { socket, reason } => self.on_closed(socket, &reason),
-            Event::Openers { volume, openers } => self.volumes[volume].openers = openers,
-            Event::ResyncOrder { volume, held } => self.on_resync_order(volume, held),
+            Event::Openers { volume, openers } => self.volumes[VolumeIndex(volume)].openers = openers,
+            Event::ResyncOrder { volume, held } => self.on_resync_order(VolumeIndex(volume), held),
             Event::Measured { volume, data_bytes, metadata_bytes } => {
-                self.on_measured(volume, data_bytes, metadata_bytes);
+                self.on_measured(VolumeIndex(volume), data_bytes, metadata_bytes);
             }
             Event::HandlerEnded { id, exit } => self.on_handler_ended(id, exit),
             Event::Permitted(grant) => self.on_permitted(grant),
@@ -243,10 +245,10 @@ impl Resource {
             while let Some((volume, owner)) = self.ready.pop_front() {
                 self.run_owner(volume, owner);
             }
-            (0..self.peers.len()).for_each(|peer| self.settle_kept(peer));
-            for volume in 0..self.volumes.len() {
+            self.peers.indices().for_each(|peer| self.settle_kept(peer));
+            for volume in self.volumes.indices() {
                 self.settle_repair(volume);
-                for peer in 0..self.peers.len() {
+                for peer in self.peers.indices() {
                     self.settle_disk_record(volume, peer);
                     self.settle_differences(volume, peer);
                 }
@@ -258,13 +260,13 @@ impl Resource {
             }
             self.settle_standing();
             self.settle_late_words();
-            for peer in 0..self.peers.len() {
-                (0..self.volumes.len()).for_each(|volume| self.settle_target(volume, peer));
+            for peer in self.peers.indices() {
+                self.volumes.indices().for_each(|volume| self.settle_target(volume, peer));
             }
             self.settle_fencing();
-            for peer in 0..self.peers.len() {
+            for peer in self.peers.indices() {
                 self.grant_wishes(peer);
-                (0..self.volumes.len()).for_each(|volume| self.settle_ahead(volume, peer));
+                self.volumes.indices().for_each(|volume| self.settle_ahead(volume, peer));
                 self.regulate(peer);
             }
             self.settle_links();
@@ -280,22 +282,22 @@ impl Resource {
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = earlier(self.disk_deadline(), self.rejoin_deadline());
         let with_volumes = self.volumes.iter().map(Volume::next_deadline).fold(own, earlier);
-        (0..self.peers.len()).map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
+        self.peers.indices().map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
     }
 
     fn on_timer(&mut self) {
         self.give_up_silent_disks();
         self.settle_rejoin();
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             self.on_peer_timer(peer);
         }
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.on_write_back_timer(volume);
             self.on_naming_timer(volume);
         }
     }
 
-    fn run_owner(&mut self, volume: usize, owner: Owner) {
+    fn run_owner(&mut self, volume: VolumeIndex, owner: Owner) {
         match owner {
             Owner::Write(write) => self.admit_write(write),
             Owner::PeerWrite(write) => self.admit_peer_write(write),
@@ -306,6 +308,11 @@ impl Resource {
             Owner::Comparison(key) => self.continue_comparison(key),
             Owner::Repair(key) => self.continue_run(key),
         }
+    }
+
+    /// The only peer, if one is configured. Code that would be wrong with several peers calls this.
+    fn sole_peer(&self) -> Option<PeerIndex> {
+        self.peers.indices().next()
     }
 
     fn ticket(&mut self, pending: Pending) -> Ticket {

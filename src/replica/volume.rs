@@ -24,6 +24,7 @@ use crate::model::generation_id::GenerationId;
 use crate::model::state::DiskState;
 use crate::model::time::{Instant, earlier};
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SectorRange};
+use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
 
 /// How often changed bitmap pages are written while nothing forces them.
 pub(super) const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,8 +32,8 @@ pub(super) const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(2);
 /// The operation that holds a range lock on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    Write(usize),
-    PeerWrite(usize),
+    Write(WriteKey),
+    PeerWrite(PeerWriteKey),
     ResyncWrite(usize),
     ResyncRead(usize),
     PeerRead(usize),
@@ -47,47 +48,47 @@ pub(super) enum Owner {
 /// The purpose of a disk operation in flight, which determines how its completion is handled.
 #[derive(Debug)]
 pub(super) enum Pending {
-    Attach(usize),
-    Superblock(usize),
-    BitmapPages(usize, Vec<usize>),
-    ActivityRecord(usize),
+    Attach(VolumeIndex),
+    Superblock(VolumeIndex),
+    BitmapPages(VolumeIndex, Vec<usize>),
+    ActivityRecord(VolumeIndex),
     /// A step of the metadata's move to the new end of its device.
-    Move(usize),
+    Move(VolumeIndex),
     /// Activity log blocks initialised at a clean detach.
-    CleanClose(usize),
-    LocalWrite(usize),
-    LocalFlush(usize, usize),
+    CleanClose(VolumeIndex),
+    LocalWrite(WriteKey),
+    LocalFlush(VolumeIndex, usize),
     LocalRead(usize),
-    PeerWrite(usize),
+    PeerWrite(PeerWriteKey),
     /// The flush at the end of one of the peer's epochs: volume, peer.
-    EpochFlush(usize, usize),
+    EpochFlush(VolumeIndex, PeerIndex),
     /// The flush of a local write that supersedes a peer write, before Superseded is sent.
-    ContestFlush(usize),
+    ContestFlush(PeerWriteKey),
     PeerRead(usize),
     SourceRead(usize),
     TargetWrite(usize),
     /// The local read for a checksum-based resync request: volume, resync number, first sector.
-    TargetChecksum(usize, u64, u64),
+    TargetChecksum(VolumeIndex, u64, u64),
     /// Flush before resync writes are acknowledged: volume, peer, the resync's number.
-    TargetFlush(usize, usize, u64),
+    TargetFlush(VolumeIndex, PeerIndex, u64),
     /// A block of a verify.
     Comparison(usize),
     /// A run of an online repair.
     Repair(usize),
     /// The read of old contents for a snapshot, for blocks `first..end`.
     SnapshotRead {
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
         first: u64,
         end: u64,
     },
     /// The flush that makes the uncopied part of a snapshot's image durable: volume, snapshot number.
-    SnapshotFlush(usize, u64),
+    SnapshotFlush(VolumeIndex, u64),
     /// A part of a read of a snapshot's image.
     UndoRead(usize, SectorRange),
     /// An operation abandoned by `disk-timeout`. Its result is ignored, but the disk is not released until it
     /// completes.
-    Abandoned(usize),
+    Abandoned(VolumeIndex),
 }
 
 /// A disk operation in flight: its purpose and start time.
@@ -185,7 +186,7 @@ pub(super) struct Volume {
     /// The operator's resize command in progress.
     pub(super) resize: Option<Resize>,
     /// The peers waiting for the local capacity while it is measured, each with the flags of its request.
-    pub(super) asked_for_room: Vec<(usize, u16)>,
+    pub(super) asked_for_room: Vec<(PeerIndex, u16)>,
     pub(super) disk: Option<Disk>,
     pub(super) attach: Option<Attach>,
     /// The device sizes and capabilities that the engine found when it opened the disk.
@@ -199,7 +200,7 @@ pub(super) struct Volume {
     /// Requests that may not begin now, oldest first.
     pub(super) blocked: VecDeque<Request>,
     /// Admitted writes that are not submitted yet, because a handshake or a resync start forbids it.
-    pub(super) postponed: Vec<usize>,
+    pub(super) postponed: Vec<WriteKey>,
     /// Requests whose reply waits for a new generation or the reply gate, oldest first.
     pub(super) frozen: Vec<super::request::completion::Frozen>,
     /// The superblock version that must be durable before any reply is sent.
@@ -211,7 +212,7 @@ pub(super) struct Volume {
     /// The superblock version that must be durable before peer writes start, so that a resync target is Inconsistent
     /// first.
     pub(super) peer_write_gate: Option<u64>,
-    pub(super) gated_peer_writes: Vec<usize>,
+    pub(super) gated_peer_writes: Vec<PeerWriteKey>,
     pub(super) openers: u32,
     /// Disk operations in flight.
     pub(super) in_flight: usize,
@@ -231,7 +232,7 @@ pub(super) struct Volume {
     /// handshake compares it.
     pub(super) left_behind: bool,
     /// Acknowledged writes that the peer has not confirmed and that await retransmission, oldest first.
-    pub(super) owed: Vec<usize>,
+    pub(super) owed: Vec<WriteKey>,
     /// True if an acknowledged write may be lost, so the next flush fails.
     pub(super) is_missing_writes: bool,
     /// The number of local writes completed into the disk's cache. `writes_flushed` counts those that client flushes

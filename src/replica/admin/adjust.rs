@@ -17,6 +17,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::connection::digests::Digests;
 use crate::replica::connection::link::{Connection, Peer, Phase};
+use crate::replica::index::PeerIndex;
 use crate::replica::settings::{PeerSettings, VolumeSettings};
 use crate::wire::auth::Hash;
 use crate::wire::framing::Stream;
@@ -42,7 +43,7 @@ impl Resource {
         volumes: Vec<VolumeSettings>,
         suspend_without_data: bool,
     ) -> Result<(), Refusal> {
-        for (peer, (wanted, digests)) in peers.iter().enumerate().take(self.peers.len()) {
+        for (peer, (wanted, digests)) in self.peers.indices().zip(peers.iter()) {
             self.refuse_net_options(peer, wanted, digests)?;
         }
         // I/O that is suspended for lack of data stays so until data is reachable or an operator resumes it.
@@ -52,10 +53,10 @@ impl Resource {
             state.settings = settings;
         }
         let mut tells_all = false;
-        for (peer, (wanted, digests)) in peers.into_iter().enumerate().take(self.peers.len()) {
+        for (peer, (wanted, digests)) in self.peers.indices().zip(peers.into_iter()) {
             tells_all |= self.take_net_options(peer, wanted, digests);
         }
-        for (volume, before) in paces.into_iter().enumerate() {
+        for (volume, before) in self.volumes.indices().zip(paces) {
             if tells_all || before != self.volumes[volume].settings.resync {
                 self.tell_pace(volume);
             }
@@ -64,7 +65,7 @@ impl Resource {
     }
 
     /// Stores a peer's new net options. Returns true if an option that the handshake compares has changed.
-    fn take_net_options(&mut self, peer: usize, wanted: PeerSettings, digests: Digests) -> bool {
+    fn take_net_options(&mut self, peer: PeerIndex, wanted: PeerSettings, digests: Digests) -> bool {
         let before = self.own_protocol(peer);
         let is_same = agree(&self.peers[peer], &wanted, &digests);
         self.peers[peer].digests = digests;
@@ -88,7 +89,7 @@ impl Resource {
         true
     }
 
-    fn refuse_net_options(&self, peer: usize, wanted: &PeerSettings, digests: &Digests) -> Result<(), Refusal> {
+    fn refuse_net_options(&self, peer: PeerIndex, wanted: &PeerSettings, digests: &Digests) -> Result<(), Refusal> {
         let (now, in_use) = (&self.peers[peer].settings, &self.peers[peer].digests);
         let Some(link) = self.peers[peer].link().filter(|_| !agree(&self.peers[peer], wanted, digests)) else {
             return Ok(());
@@ -97,7 +98,7 @@ impl Resource {
             let sentence = "a handshake is in progress; try again";
             return Err(Refusal::state(StateRefusal::InTransientState, sentence));
         }
-        let states = || (0..self.volumes.len()).map(|volume| self.view(volume, peer).conn);
+        let states = || self.volumes.indices().map(|volume| self.view(volume, peer).conn);
         let is_verifying = states().any(|conn| matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT));
         let is_resyncing = states().any(|conn| conn.is_syncing()) && !is_verifying;
         let both_primary = self.role == Role::Primary && self.peers[peer].role == Role::Primary;
@@ -138,7 +139,7 @@ impl Resource {
     }
 
     /// Handles P_PROTOCOL_UPDATE: the peer's new options apply to everything it sends from here on.
-    pub(in crate::replica) fn on_protocol_update(&mut self, peer: usize, theirs: Protocol) {
+    pub(in crate::replica) fn on_protocol_update(&mut self, peer: PeerIndex, theirs: Protocol) {
         let digest = Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes);
         self.peers[peer].has_new_terms = true;
         let Some(link) = self.peers[peer].link_mut() else { return };
@@ -155,7 +156,7 @@ impl Resource {
 
     /// Disconnects because options that must match on both nodes differ. Retries if they changed recently, since the
     /// other node is probably about to be adjusted.
-    pub(in crate::replica) fn refuse_terms(&mut self, peer: usize, reason: &str) {
+    pub(in crate::replica) fn refuse_terms(&mut self, peer: PeerIndex, reason: &str) {
         self.stand_alone(peer, reason);
         if !self.peers[peer].has_new_terms || self.going_down {
             return;

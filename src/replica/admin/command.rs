@@ -14,6 +14,7 @@ use crate::replica::connection::link::Connection;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::disk::resize::Wanted;
 use crate::replica::event::Command;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 use crate::replica::state::peer_request::{Agreement, Leaving};
 use crate::replica::state::promotion::Promotion;
@@ -33,11 +34,11 @@ pub(in crate::replica) struct Commands {
     /// Finished demotions, each with its number of superblocks not yet durable. With a slow disk, the node may be
     /// demoted again meanwhile.
     pub(in crate::replica) demoted: Vec<(CommandId, usize)>,
-    detaching: Vec<(usize, CommandId)>,
+    detaching: Vec<(VolumeIndex, CommandId)>,
     /// `invalidate` commands that wait for the resync of the next connection, by volume.
-    pub(in crate::replica) invalidating: Vec<(usize, CommandId)>,
+    pub(in crate::replica) invalidating: Vec<(VolumeIndex, CommandId)>,
     wait_connect: Vec<CommandId>,
-    wait_sync: Vec<(usize, CommandId)>,
+    wait_sync: Vec<(VolumeIndex, CommandId)>,
     /// The command that is resolving a split brain.
     pub(in crate::replica) resolving: Option<CommandId>,
     down: Option<CommandId>,
@@ -46,7 +47,7 @@ pub(in crate::replica) struct Commands {
     /// True if this node has asked a Primary with a fencing policy to agree to the disconnect.
     parting_asked: bool,
     /// Peers to disconnect at the end of this event.
-    pub(in crate::replica) disconnect_now: Vec<usize>,
+    pub(in crate::replica) disconnect_now: Vec<PeerIndex>,
     /// Digests for `Adjust` commands that have not arrived yet.
     pub(in crate::replica) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
 }
@@ -71,7 +72,7 @@ impl Commands {
         self.detaching.iter().any(|(_, waiting)| *waiting == id)
     }
 
-    pub(in crate::replica) fn detaches(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn detaches(&self, volume: VolumeIndex) -> bool {
         self.detaching.iter().any(|(meant, _)| *meant == volume)
     }
 
@@ -90,33 +91,37 @@ impl Resource {
 
     pub(in crate::replica) fn on_command(&mut self, id: CommandId, command: Command) {
         let result = match command {
-            Command::Attach { volume, facts } => return self.begin_attach(id, volume, facts),
-            Command::Detach { volume, force } => return self.detach(id, volume, force),
+            Command::Attach { volume, facts } => return self.begin_attach(id, VolumeIndex(volume), facts),
+            Command::Detach { volume, force } => return self.detach(id, VolumeIndex(volume), force),
             Command::Connect { discard_my_data, without_undo } => self.connect(discard_my_data, without_undo),
             Command::Resolve { keeps_ours, without_undo } => return self.resolve(id, keeps_ours, without_undo),
             Command::Disconnect { force } => return self.disconnect(id, force),
             Command::Primary { force } => return self.begin_promotion(id, force),
             Command::Secondary => return self.begin_demotion(id),
-            Command::Invalidate { volume } => return self.invalidate(id, volume, false),
-            Command::InvalidateRemote { volume } => return self.invalidate(id, volume, true),
-            Command::Verify { volume, start, stop } => return self.verify(id, volume, Part { start, stop }),
-            Command::Resize { volume, sectors, assume_peer_has_space, assume_clean } => {
-                return self.resize(id, volume, Wanted { sectors, assume_peer_has_space, assume_clean });
+            Command::Invalidate { volume } => return self.invalidate(id, VolumeIndex(volume), false),
+            Command::InvalidateRemote { volume } => return self.invalidate(id, VolumeIndex(volume), true),
+            Command::Verify { volume, start, stop } => {
+                return self.verify(id, VolumeIndex(volume), Part { start, stop });
             }
-            Command::Outdate { volume } => return self.outdate(id, volume),
-            Command::PauseSync { volume } => self.set_pause(volume, true),
-            Command::ResumeSync { volume } => self.set_pause(volume, false),
+            Command::Resize { volume, sectors, assume_peer_has_space, assume_clean } => {
+                return self.resize(id, VolumeIndex(volume), Wanted { sectors, assume_peer_has_space, assume_clean });
+            }
+            Command::Outdate { volume } => return self.outdate(id, VolumeIndex(volume)),
+            Command::PauseSync { volume } => self.set_pause(VolumeIndex(volume), true),
+            Command::ResumeSync { volume } => self.set_pause(VolumeIndex(volume), false),
             Command::SuspendIo => self.set_suspended(true),
             Command::ResumeIo => self.set_suspended(false),
-            Command::NewCurrentUuid { volume, clear_bitmap } => return self.new_current_uuid(id, volume, clear_bitmap),
-            Command::ForgetSnapshot { volume } => self.forget_snapshot(volume),
+            Command::NewCurrentUuid { volume, clear_bitmap } => {
+                return self.new_current_uuid(id, VolumeIndex(volume), clear_bitmap);
+            }
+            Command::ForgetSnapshot { volume } => self.forget_snapshot(VolumeIndex(volume)),
             Command::Checkpoint(checkpoint) => self.make_checkpoint(checkpoint),
             Command::ForgetCheckpoint(checkpoint) => {
                 self.forget_checkpoint(checkpoint);
                 Ok(())
             }
             Command::WaitConnect => return self.commands.wait_connect.push(id),
-            Command::WaitSync { volume } => return self.commands.wait_sync.push((volume, id)),
+            Command::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
             Command::Part { keeps_secondary } => return self.part(id, keeps_secondary),
             Command::Vouch { is_own } => self.vouch(is_own),
             Command::StepDown => {
@@ -145,8 +150,8 @@ impl Resource {
         if discard_my_data {
             self.refuse_to_discard()?;
         }
-        let idle: Vec<usize> =
-            (0..self.peers.len()).filter(|peer| matches!(self.peers[*peer].connection, Connection::Off)).collect();
+        let idle: Vec<PeerIndex> =
+            self.peers.indices().filter(|peer| matches!(self.peers[*peer].connection, Connection::Off)).collect();
         if idle.is_empty() {
             return Err(Refusal::configuration(
                 ConfigurationRefusal::AlreadyConnected,
@@ -173,9 +178,9 @@ impl Resource {
 
     fn disconnect(&mut self, id: CommandId, force: bool) {
         let mut asked = false;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let connected =
-                (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+                self.volumes.indices().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
             if connected && !force && !asked {
                 if let Some(refusal) = self.refuse_to_disconnect(peer) {
                     return self.answer(id, Err(refusal));
@@ -196,13 +201,13 @@ impl Resource {
 
     /// True if a disconnect must outdate the peer's disk. A Primary with a fencing policy cannot continue alone
     /// otherwise.
-    fn outdates_on_leaving(&self, peer: usize) -> bool {
+    fn outdates_on_leaving(&self, peer: PeerIndex) -> bool {
         self.role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare
     }
 
     /// The refusal for a disconnect that the state rules forbid, as when a Primary needs the peer's data.
-    fn refuse_to_disconnect(&self, peer: usize) -> Option<Refusal> {
-        (0..self.volumes.len()).find_map(|volume| {
+    fn refuse_to_disconnect(&self, peer: PeerIndex) -> Option<Refusal> {
+        self.volumes.indices().find_map(|volume| {
             let view = self.view(volume, peer);
             let left = if self.outdates_on_leaving(peer) { view.with_old_peer() } else { view };
             let wanted = View { conn: ConnectionState::Disconnecting, ..left };
@@ -219,12 +224,12 @@ impl Resource {
         })
     }
 
-    fn leave(&mut self, peer: usize) {
+    fn leave(&mut self, peer: PeerIndex) {
         self.end_link(peer, ConnectionState::Disconnecting);
         self.peers[peer].reason = Some("disconnected by the operator".into());
     }
 
-    pub(in crate::replica) fn detach(&mut self, id: CommandId, volume: usize, force: bool) {
+    pub(in crate::replica) fn detach(&mut self, id: CommandId, volume: VolumeIndex, force: bool) {
         if let Err(refusal) = self.refuse_without_disk(volume) {
             return self.answer(id, Err(refusal));
         }
@@ -232,7 +237,7 @@ impl Resource {
             let refusal = Refusal::state(StateRefusal::InTransientState, "the disk is being attached; try again");
             return self.answer(id, Err(refusal));
         }
-        if !force && (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
+        if !force && self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
             let sentence = "a handshake is in progress; try again";
             return self.answer(id, Err(Refusal::state(StateRefusal::InTransientState, sentence)));
         }
@@ -240,7 +245,7 @@ impl Resource {
         if force {
             return self.abandon_operations(volume, "the disk was detached by force");
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let wanted = View { disk: DiskState::Failed, ..view };
             let judged = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Wish);
@@ -257,8 +262,8 @@ impl Resource {
         self.begin_close(volume);
     }
 
-    fn invalidate(&mut self, id: CommandId, volume: usize, remote: bool) {
-        let Some(peer) = (0..self.peers.len()).next() else {
+    fn invalidate(&mut self, id: CommandId, volume: VolumeIndex, remote: bool) {
+        let Some(peer) = self.sole_peer() else {
             return self.answer(id, Err(StateRefusal::NoNetConfig.into()));
         };
         let view = self.view(volume, peer);
@@ -282,7 +287,7 @@ impl Resource {
         self.ask_connection(volume, peer, conn, agreement);
     }
 
-    fn forget_snapshot(&mut self, volume: usize) -> Result<(), Refusal> {
+    fn forget_snapshot(&mut self, volume: VolumeIndex) -> Result<(), Refusal> {
         if self.remove_snapshot(volume) {
             return Ok(());
         }
@@ -292,7 +297,7 @@ impl Resource {
 
     /// Runs `invalidate` or `invalidate-remote` without a connection. Allowed only when StandAlone, and only against
     /// the Secondary's data.
-    fn invalidate_alone(&mut self, id: CommandId, volume: usize, peer: usize, remote: bool) {
+    fn invalidate_alone(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex, remote: bool) {
         let stand_alone = self.peers[peer].conn == ConnectionState::StandAlone;
         let was_good = self.volumes[volume].disk_state > DiskState::Inconsistent;
         let right_role = self.role == if remote { Role::Primary } else { Role::Secondary };
@@ -333,11 +338,11 @@ impl Resource {
         }
     }
 
-    fn outdate(&mut self, id: CommandId, volume: usize) {
+    fn outdate(&mut self, id: CommandId, volume: VolumeIndex) {
         if let Err(refusal) = self.refuse_without_disk(volume) {
             return self.answer(id, Err(refusal));
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.disk < DiskState::Outdated {
                 // An Inconsistent disk must not become Outdated, which claims that the data is intact.
@@ -359,8 +364,8 @@ impl Resource {
         self.after_superblock(volume, Then::Answer(id));
     }
 
-    fn set_pause(&mut self, volume: usize, pause: bool) -> Result<(), Refusal> {
-        for peer in 0..self.peers.len() {
+    fn set_pause(&mut self, volume: VolumeIndex, pause: bool) -> Result<(), Refusal> {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.user_isp == pause {
                 let (name, number) = (&self.settings.name, self.volumes[volume].settings.number);
@@ -385,8 +390,8 @@ impl Resource {
     }
 
     /// Sets or clears the `resync-after` pause. `held` is true while a resync that must finish first is running.
-    pub(in crate::replica) fn on_resync_order(&mut self, volume: usize, held: bool) {
-        for peer in 0..self.peers.len() {
+    pub(in crate::replica) fn on_resync_order(&mut self, volume: VolumeIndex, held: bool) {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             self.change_fact(volume, peer, View { aftr_isp: held, ..view });
         }
@@ -396,8 +401,9 @@ impl Resource {
     /// false without a disk.
     #[must_use]
     pub fn holds_up_resyncs(&self, volume: usize) -> bool {
+        let volume = VolumeIndex(volume);
         self.volumes[volume].has_disk()
-            && (0..self.peers.len()).any(|peer| {
+            && self.peers.indices().any(|peer| {
                 let view = self.view(volume, peer);
                 view.conn.is_syncing() || view.user_isp || view.peer_isp || view.aftr_isp
             })
@@ -411,8 +417,8 @@ impl Resource {
             return Err(Refusal { next: Some("quorum status".into()), ..refusal });
         }
         if !suspended && self.door.is_frozen() {
-            (0..self.peers.len()).for_each(|peer| self.end_silent_handshake(peer));
-            if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
+            self.peers.indices().for_each(|peer| self.end_silent_handshake(peer));
+            if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
                 // Resuming would start a new generation while the handshake is comparing generations.
                 let sentence = "a handshake is in progress; try again";
                 return Err(Refusal::state(StateRefusal::InTransientState, sentence));
@@ -422,7 +428,7 @@ impl Resource {
         if !suspended {
             self.suspended_no_data = false;
             self.thaw("an operator resumed I/O");
-            for volume in 0..self.volumes.len() {
+            for volume in self.volumes.indices() {
                 self.release_frozen(volume);
                 self.settle_blocked(volume);
             }
@@ -430,11 +436,11 @@ impl Resource {
         Ok(())
     }
 
-    fn new_current_uuid(&mut self, id: CommandId, volume: usize, clear_bitmap: bool) {
+    fn new_current_uuid(&mut self, id: CommandId, volume: VolumeIndex, clear_bitmap: bool) {
         if let Err(refusal) = self.refuse_without_disk(volume) {
             return self.answer(id, Err(refusal));
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
             let (random, primary) = (self.random.next_u64(), self.role == Role::Primary);
@@ -524,8 +530,8 @@ impl Resource {
 
     fn settle_waiting(&mut self) {
         if !self.commands.wait_connect.is_empty() {
-            let connected = (0..self.peers.len()).all(|peer| {
-                (0..self.volumes.len()).all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected)
+            let connected = self.peers.indices().all(|peer| {
+                self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected)
             });
             if connected {
                 for id in std::mem::take(&mut self.commands.wait_connect) {
@@ -539,7 +545,7 @@ impl Resource {
         }
         let (done, left): (Vec<_>, Vec<_>) = std::mem::take(&mut self.commands.wait_sync)
             .into_iter()
-            .partition(|(volume, _)| (0..self.peers.len()).all(|peer| self.is_in_sync(*volume, peer)));
+            .partition(|(volume, _)| self.peers.indices().all(|peer| self.is_in_sync(*volume, peer)));
         self.commands.wait_sync.extend(left);
         for (_, id) in done {
             self.answer(id, Ok(()));
@@ -548,7 +554,7 @@ impl Resource {
 
     /// True if the volume is Connected and needs no resync. Connected alone is not enough: an aborted resync leaves the
     /// target Connected and Inconsistent. An intentionally diskless volume needs no local disk.
-    fn is_in_sync(&self, volume: usize, peer: usize) -> bool {
+    fn is_in_sync(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         // After a resize the source stays Connected until the resync of the added part has begun.
         view.conn == ConnectionState::Connected
@@ -559,12 +565,12 @@ impl Resource {
 
     /// Asks a Primary with a fencing policy, once, to agree to a disconnect that outdates the local disks. It would
     /// fence a peer that just disappears. Returns true while the reply is pending.
-    fn parts_from_primary(&mut self, peer: usize) -> bool {
+    fn parts_from_primary(&mut self, peer: PeerIndex) -> bool {
         let is_connected =
-            (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+            self.volumes.indices().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         let concerns = self.peers[peer].role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare;
         // A Primary without an UpToDate disk does not fence, and the local disk must stay usable.
-        let has_data = (0..self.volumes.len()).any(|volume| self.view(volume, peer).pdsk == DiskState::UpToDate);
+        let has_data = self.volumes.indices().any(|volume| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if !is_connected || !concerns || !has_data {
             return false;
         }
@@ -589,7 +595,7 @@ impl Resource {
             return self.settle_demotion();
         }
         self.going_down = true;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             if self.parts_from_primary(peer) {
                 return;
             }
@@ -598,10 +604,10 @@ impl Resource {
                 self.leave(peer);
             }
         }
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             let state = &self.volumes[volume];
             if state.disk.as_ref().is_some_and(|disk| disk.closing.is_none()) && state.disk_state > DiskState::Failed {
-                let drained = (0..self.peers.len()).all(|peer| self.is_drained(peer));
+                let drained = self.peers.indices().all(|peer| self.is_drained(peer));
                 if drained {
                     self.begin_close(volume);
                     self.settle_disk(volume);

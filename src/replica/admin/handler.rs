@@ -12,6 +12,7 @@ use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel};
 use crate::replica::connection::link::BeforeResync;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// The events for which a handler can be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -87,9 +88,10 @@ impl Resource {
     pub(in crate::replica) fn run_handler(
         &mut self,
         handler: Handler,
-        volume: Option<usize>,
-        peer: Option<usize>,
+        volume: Option<VolumeIndex>,
+        peer: Option<PeerIndex>,
     ) -> Option<HandlerId> {
+        let (volume, peer) = (volume.map(|volume| volume.0), peer.map(|peer| peer.0));
         if !self.has_handler(handler) {
             self.actions.push(Action::MissHandler { handler, volume, peer });
             return None;
@@ -102,11 +104,11 @@ impl Resource {
 
     /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
     pub(in crate::replica) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             if self.peers[peer].fence == Some(id) {
                 return self.on_fence_ended(peer, exit);
             }
-            for volume in 0..self.volumes.len() {
+            for volume in self.volumes.indices() {
                 match self.peers[peer].volumes[volume].before_resync {
                     BeforeResync::Running(asked, handler) if asked == id => {
                         return self.on_before_resync_ended(volume, peer, handler, exit);
@@ -118,7 +120,12 @@ impl Resource {
     }
 
     /// Like `lets_resync_begin`, but consumes the permission, so that the next resync runs the handler again.
-    pub(in crate::replica) fn may_begin_resync(&mut self, volume: usize, peer: usize, handler: Handler) -> bool {
+    pub(in crate::replica) fn may_begin_resync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        handler: Handler,
+    ) -> bool {
         let may = self.lets_resync_begin(volume, peer, handler);
         if may {
             self.peers[peer].volumes[volume].before_resync = BeforeResync::Unasked;
@@ -128,7 +135,12 @@ impl Resource {
 
     /// True if the before-resync handler has passed or is not configured. Otherwise starts it if necessary; its
     /// completion resumes the resync.
-    pub(in crate::replica) fn lets_resync_begin(&mut self, volume: usize, peer: usize, handler: Handler) -> bool {
+    pub(in crate::replica) fn lets_resync_begin(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        handler: Handler,
+    ) -> bool {
         match self.peers[peer].volumes[volume].before_resync {
             BeforeResync::Passed => true,
             BeforeResync::Running(..) => false,
@@ -145,7 +157,7 @@ impl Resource {
         }
     }
 
-    fn on_before_resync_ended(&mut self, volume: usize, peer: usize, handler: Handler, exit: Option<u8>) {
+    fn on_before_resync_ended(&mut self, volume: VolumeIndex, peer: PeerIndex, handler: Handler, exit: Option<u8>) {
         // DRBD's old tools exit with 3 for a handler that they do not know.
         let passes = exit == Some(0) || (handler == Handler::BeforeResyncSource && exit == Some(3));
         if !passes {

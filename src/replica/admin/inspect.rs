@@ -1,12 +1,11 @@
 //! Read-only views of the state, for the simulator's invariant checks and the engine's catalogue.
 
-use slab::Slab;
-
 use crate::bitmap::Bitmap;
 use crate::model::generation_id::GenerationSet;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::connection::link::Connection;
+use crate::replica::index::{Key, KeyedSlab, PeerIndex, VolumeIndex};
 
 /// Facts about one volume.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +51,7 @@ impl Resource {
     /// split-brain resolution.
     #[must_use]
     pub fn expects(&self, peer: usize) -> bool {
+        let peer = PeerIndex(peer);
         self.peers[peer].listens || !matches!(self.peers[peer].connection, Connection::Off)
     }
 
@@ -64,18 +64,20 @@ impl Resource {
     /// Size of a volume's replicated device in sectors; 0 while unknown.
     #[must_use]
     pub fn device_sectors(&self, volume: usize) -> u64 {
+        let volume = VolumeIndex(volume);
         self.volumes[volume].device_sectors
     }
 
     /// The in-memory superblock of a volume's disk. `None` without a disk.
     #[must_use]
     pub fn superblock(&self, volume: usize) -> Option<&crate::metadata::superblock::Superblock> {
+        let volume = VolumeIndex(volume);
         self.volumes[volume].disk.as_ref().map(|disk| &disk.superblock)
     }
 
     /// Counts the slab entries of one volume. Stops at the last entry, because iteration otherwise runs to the slab's
     /// largest size ever.
-    fn count_of_volume<T>(&self, all: &Slab<T>, is_meant: impl Fn(usize) -> bool) -> usize {
+    fn count_of_volume<K: Key, T>(&self, all: &KeyedSlab<K, T>, is_meant: impl Fn(K) -> bool) -> usize {
         match self.volumes.len() {
             1 => all.len(),
             _ => all.iter().take(all.len()).filter(|(key, _)| is_meant(*key)).count(),
@@ -86,10 +88,11 @@ impl Resource {
     #[must_use]
     #[inline]
     pub fn volume_facts(&self, volume: usize) -> VolumeFacts<'_> {
+        let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         let disk = state.disk.as_ref();
-        let view = (!self.peers.is_empty()).then(|| self.view(volume, 0));
-        let node = self.peers.first().map_or(0, |peer| peer.settings.node_id.index());
+        let view = self.sole_peer().map(|peer| self.view(volume, peer));
+        let node = self.peers.sole_peer().map_or(0, |peer| peer.settings.node_id.index());
         VolumeFacts {
             disk: state.disk_state,
             role: self.role,

@@ -11,6 +11,7 @@ use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_BYTES, BlockIndex};
 use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::resync::{Resync, Side};
 use crate::replica::settings::Fencing;
 use crate::replica::verify;
@@ -39,13 +40,13 @@ pub(crate) struct VolumeCondition {
 impl Resource {
     /// The condition of each volume.
     pub(crate) fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
-        self.volumes.iter().enumerate().map(|(index, volume)| VolumeCondition {
+        self.volumes.entries().map(|(index, volume)| VolumeCondition {
             disk: volume.disk_state,
-            connection: self.peers.first().map(|_| self.view(index, 0).conn),
+            connection: self.sole_peer().map(|peer| self.view(index, peer).conn),
             sectors: volume.device_sectors,
             is_suspended: self.suspended,
-            is_split_brain: self.split_brain(index).is_some(),
-            verified: self.peers.first().and_then(|peer| peer.volumes[index].verified),
+            is_split_brain: self.split_brain(index.0).is_some(),
+            verified: self.peers.sole_peer().and_then(|peer| peer.volumes[index].verified),
         })
     }
 
@@ -69,16 +70,16 @@ impl Resource {
                 "drain"
             }
             .into(),
-            volumes: (0..self.volumes.len()).map(|volume| self.volume_status(volume)).collect(),
-            peers: (0..self.peers.len()).map(|peer| self.peer_status(peer, now)).collect(),
+            volumes: self.volumes.indices().map(|volume| self.volume_status(volume)).collect(),
+            peers: self.peers.indices().map(|peer| self.peer_status(peer, now)).collect(),
         }
     }
 
     /// The monitoring data that `status` lacks. The caller fills in the traffic counters.
     #[must_use]
     pub fn vitals(&self, now: Instant) -> Vitals {
-        let of_volume = |volume: usize| VolumeVitals {
-            is_split_brain: self.split_brain(volume).is_some(),
+        let of_volume = |volume: VolumeIndex| VolumeVitals {
+            is_split_brain: self.split_brain(volume.0).is_some(),
             verified_ago_s: self
                 .peers
                 .iter()
@@ -89,14 +90,14 @@ impl Resource {
         Vitals {
             lacks_lease: self.door.is_lapsed(now) || self.door.is_over(),
             has_fencing: self.peers.iter().all(|peer| peer.settings.fencing != Fencing::DontCare),
-            volumes: (0..self.volumes.len()).map(of_volume).collect(),
+            volumes: self.volumes.indices().map(of_volume).collect(),
             ..Vitals::default()
         }
     }
 
-    fn map(&self, volume: usize) -> Option<Vec<u8>> {
+    fn map(&self, volume: VolumeIndex) -> Option<Vec<u8>> {
         let disk = self.volumes[volume].disk.as_ref()?;
-        let slot = disk.slot(self.peers.first()?.settings.node_id.index());
+        let slot = disk.slot(self.peers.sole_peer()?.settings.node_id.index());
         let percent = |cell: u64| {
             let [first, end] = [cell, cell + 1].map(|edge| BlockIndex(disk.bitmap.blocks() * edge / MAP_CELLS));
             (disk.bitmap.count_range(slot, first, end) * 100).div_ceil((end.0 - first.0).max(1)) as u8
@@ -104,7 +105,7 @@ impl Resource {
         (disk.bitmap.count(slot) > 0).then(|| (0..MAP_CELLS).map(percent).collect())
     }
 
-    fn volume_status(&self, volume: usize) -> VolumeStatus {
+    fn volume_status(&self, volume: VolumeIndex) -> VolumeStatus {
         let state = &self.volumes[volume];
         VolumeStatus {
             number: state.settings.number.0,
@@ -128,27 +129,29 @@ impl Resource {
     }
 
     /// True if the volume is intentionally diskless on this node.
-    pub(in crate::replica) fn is_client(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn is_client(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         state.settings.backing_device.is_none() && state.disk_state == DiskState::Diskless
     }
 
     /// The number of application requests without a reply: blocked, reading, flushing or writing.
-    fn upper_pending(&self, volume: usize) -> u64 {
+    fn upper_pending(&self, volume: VolumeIndex) -> u64 {
         let state = &self.volumes[volume];
         let writes = self.writes.iter().filter(|(_, write)| write.volume == volume && !write.completed);
         let writing: BTreeSet<usize> = writes.map(|(_, write)| write.parent).collect();
         (state.blocked.len() + self.reads_pending(volume) + state.flushes.len() + writing.len()) as u64
     }
 
-    fn peer_status(&self, peer: usize, now: Instant) -> PeerStatus {
+    fn peer_status(&self, peer: PeerIndex, now: Instant) -> PeerStatus {
         let state = &self.peers[peer];
-        let connection = (0..self.volumes.len()).map(|volume| self.view(volume, peer).conn).min().unwrap_or(state.conn);
+        let connection = self.volumes.indices().map(|volume| self.view(volume, peer).conn).min().unwrap_or(state.conn);
         let writes = self.writes.iter().filter(|(_, write)| write.epoch[peer].is_some());
-        let resync = (0..self.volumes.len())
+        let resync = self
+            .volumes
+            .indices()
             .map(|volume| self.target_asked(volume, peer).1 + self.served(volume, peer).1)
             .sum::<u64>();
-        let is_ahead = (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn == ConnectionState::Ahead);
+        let is_ahead = self.volumes.indices().any(|volume| self.view(volume, peer).conn == ConnectionState::Ahead);
         PeerStatus {
             name: state.settings.name.clone(),
             node_id: state.settings.node_id.number(),
@@ -166,12 +169,12 @@ impl Resource {
             reason: state.reason.clone(),
             away_ms: state.last_seen.filter(|_| state.link().is_none()).map(|seen| now.since(seen).as_millis() as u64),
             path: None,
-            volumes: (0..self.volumes.len()).map(|volume| self.peer_volume_status(volume, peer, now)).collect(),
+            volumes: self.volumes.indices().map(|volume| self.peer_volume_status(volume, peer, now)).collect(),
         }
     }
 
     /// The number of ranges and of sectors that this resync target has requested and not received.
-    fn target_asked(&self, volume: usize, peer: usize) -> (u64, u64) {
+    fn target_asked(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
         match self.peers[peer].volumes[volume].resync.as_ref().map(|resync| &resync.side) {
             Some(Side::Target(target)) => {
                 let sent = target.asked.values().filter(|asked| asked.sent.is_some());
@@ -181,7 +184,7 @@ impl Resource {
         }
     }
 
-    fn peer_volume_status(&self, volume: usize, peer: usize, now: Instant) -> PeerVolumeStatus {
+    fn peer_volume_status(&self, volume: VolumeIndex, peer: PeerIndex, now: Instant) -> PeerVolumeStatus {
         let view = self.view(volume, peer);
         let state = &self.peers[peer].volumes[volume];
         let resyncing = (self.target_asked(volume, peer).0, self.served(volume, peer).0);
@@ -208,7 +211,7 @@ impl Resource {
         }
     }
 
-    fn sync_status(&self, volume: usize, peer: usize, now: Instant, resync: &Resync) -> SyncStatus {
+    fn sync_status(&self, volume: VolumeIndex, peer: PeerIndex, now: Instant, resync: &Resync) -> SyncStatus {
         let left = self.bits_left(volume, peer).min(resync.total);
         let done = resync.total - left;
         let (since, bits) = resync.marks.oldest();

@@ -7,6 +7,7 @@ use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::connection::link::BeforeResync;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// The steps before a resync count as stalled after this long without progress.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
@@ -14,12 +15,13 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 impl Resource {
     /// The warnings about one volume. Those about the whole resource are given for the first volume.
     pub(crate) fn warnings(&self, now: Instant, volume: usize) -> Vec<Explanation> {
+        let volume = VolumeIndex(volume);
         let of_peer = |peer| [self.refused_peer_attach(volume, peer), self.stalled_exchange(now, volume, peer)];
-        let port = self.nbd_port_mismatch().filter(|_| volume == 0);
-        (0..self.peers.len()).flat_map(of_peer).chain([port]).flatten().collect()
+        let port = self.nbd_port_mismatch().filter(|_| volume == VolumeIndex::FIRST);
+        self.peers.indices().flat_map(of_peer).chain([port]).flatten().collect()
     }
 
-    fn refused_peer_attach(&self, volume: usize, peer: usize) -> Option<Explanation> {
+    fn refused_peer_attach(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Explanation> {
         let view = self.view(volume, peer);
         let is_diskless = view.conn >= ConnectionState::Connected && view.pdsk <= DiskState::Failed;
         let reason = self.peers[peer].volumes[volume].refused_attach.filter(|_| is_diskless)?;
@@ -32,7 +34,7 @@ impl Resource {
         })
     }
 
-    fn stalled_exchange(&self, now: Instant, volume: usize, peer: usize) -> Option<Explanation> {
+    fn stalled_exchange(&self, now: Instant, volume: VolumeIndex, peer: PeerIndex) -> Option<Explanation> {
         use ConnectionState as C;
         let (state, at) = (self.view(volume, peer).conn, &self.peers[peer].volumes[volume]);
         let is_starting =

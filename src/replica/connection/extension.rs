@@ -7,6 +7,7 @@ use crate::model::ids::VolumeNumber;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::Action;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::extension::{EXTENSION_VERSION_MIN, Extension};
 use crate::wire::framing::Features;
 
@@ -15,11 +16,11 @@ const UNSENT_REPLY_BYTES_MAX: u64 = 256 << 20;
 
 impl Resource {
     /// Whether the peer understands the packet.
-    pub(in crate::replica) fn has_extension(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn has_extension(&self, peer: PeerIndex) -> bool {
         self.has_feature(peer, Features::REPAIR) && self.version(peer) >= EXTENSION_VERSION_MIN
     }
 
-    pub(in crate::replica) fn send_extension(&mut self, volume: usize, peer: usize, message: &Extension) {
+    pub(in crate::replica) fn send_extension(&mut self, volume: VolumeIndex, peer: PeerIndex, message: &Extension) {
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
         let payload = message.encode(link.version, self.volumes[volume].settings.number, &mut self.out);
         let head = self.out.split().freeze();
@@ -36,12 +37,12 @@ impl Resource {
     }
 
     /// Handles the packet whose body the data stream's reader has just retained.
-    pub(in crate::replica) fn on_extension(&mut self, peer: usize, number: VolumeNumber) {
+    pub(in crate::replica) fn on_extension(&mut self, peer: PeerIndex, number: VolumeNumber) {
         let is_agreed = self.has_extension(peer);
         let Some(link) = self.peers[peer].link_mut() else { return };
         let Some(body) = link.data_reader.take_extension().filter(|_| is_agreed) else { return };
         let is_flooded = link.reply_bytes > UNSENT_REPLY_BYTES_MAX;
-        let Some(volume) = self.volumes.iter().position(|volume| volume.settings.number == number) else { return };
+        let Some(volume) = self.volumes.position(|volume| volume.settings.number == number) else { return };
         let reason = match Extension::decode(body) {
             Some(Extension::Record(theirs)) => return self.on_record_message(volume, peer, theirs),
             Some(Extension::NbdPortOffset(offset)) => return self.on_nbd_port_offset(peer, offset),

@@ -16,6 +16,7 @@ use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::resize::stricter;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::volume::Disk;
 use crate::wire::auth::{Hash, equal};
 use crate::wire::framing::{Features, PROTOCOL_MIN, Stream};
@@ -34,7 +35,7 @@ const fn request_bytes_max(version: u32) -> u32 {
 }
 
 impl Resource {
-    pub(in crate::replica) fn own_features(&self, peer: usize) -> ConnectionFeatures {
+    pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
         let protocol_max = self.peers[peer].settings.version_max;
         let managed = if self.door.is_managed() { Features::GRANTS } else { Features::NONE };
         let packed = if self.peers[peer].settings.compresses_resync { Features::LZ4 } else { Features::NONE };
@@ -45,7 +46,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn begin_handshake(&mut self, peer: usize) {
+    pub(in crate::replica) fn begin_handshake(&mut self, peer: PeerIndex) {
         let packet = Packet::ConnectionFeatures(self.own_features(peer));
         self.send_connection(peer, Stream::Data, &packet);
         if let Some(link) = self.peers[peer].link() {
@@ -54,7 +55,7 @@ impl Resource {
     }
 
     /// Handles a data stream packet that arrives before the link is up.
-    pub(in crate::replica) fn on_handshake_packet(&mut self, peer: usize, packet: Packet) {
+    pub(in crate::replica) fn on_handshake_packet(&mut self, peer: PeerIndex, packet: Packet) {
         let Some(link) = self.peers[peer].link_mut() else { return };
         match (&link.phase, packet) {
             (_, Packet::InitialData | Packet::InitialMeta) => {}
@@ -93,7 +94,7 @@ impl Resource {
         }
     }
 
-    fn on_features(&mut self, peer: usize, theirs: &ConnectionFeatures) {
+    fn on_features(&mut self, peer: PeerIndex, theirs: &ConnectionFeatures) {
         let (version, features) = match self.own_features(peer).agree(theirs) {
             Ok(agreed) => agreed,
             Err(error) => return self.refuse_caller(peer, &error.to_string()),
@@ -119,7 +120,7 @@ impl Resource {
         }
     }
 
-    fn on_challenge(&mut self, peer: usize, own: [u8; 64], theirs: &Bytes) {
+    fn on_challenge(&mut self, peer: PeerIndex, own: [u8; 64], theirs: &Bytes) {
         if equal(&own, theirs) {
             return self.refuse_caller(peer, "Peer presented the same challenge!");
         }
@@ -129,7 +130,7 @@ impl Resource {
         self.peers[peer].link_mut().expect("a packet came from it").phase = Phase::Response(own);
     }
 
-    fn on_response(&mut self, peer: usize, own: [u8; 64], theirs: &Bytes) {
+    fn on_response(&mut self, peer: PeerIndex, own: [u8; 64], theirs: &Bytes) {
         let (algorithm, secret) = self.peers[peer].digests.authentication.clone().expect("or no response is expected");
         let expected = algorithm.hmac(&secret, &own);
         if theirs.len() != expected.len() {
@@ -143,7 +144,7 @@ impl Resource {
     }
 
     /// Continues the handshake once the peer has authenticated, or needs not.
-    fn let_in(&mut self, peer: usize) {
+    fn let_in(&mut self, peer: PeerIndex) {
         if !self.has_feature(peer, Features::WSAME) && self.begin_due_generations(peer) {
             let reason = "a peer of this version can follow a frozen Primary only under a new generation";
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
@@ -154,14 +155,14 @@ impl Resource {
 
     /// Sends the connection options, then every volume's parameters, sizes, UUIDs and state, without waiting for
     /// replies.
-    fn send_configuration(&mut self, peer: usize) {
+    fn send_configuration(&mut self, peer: PeerIndex) {
         let protocol = Packet::Protocol(self.own_protocol(peer));
         self.send_connection(peer, Stream::Data, &protocol);
         self.introduce(peer);
         self.send_nbd_port_offset(peer);
         // For all volumes first: the comparison of one may end the connection before the next is read.
-        (1..self.volumes.len()).for_each(|volume| self.send_record_for_comparison(volume, peer));
-        for volume in 0..self.volumes.len() {
+        self.volumes.indices().skip(1).for_each(|volume| self.send_record_for_comparison(volume, peer));
+        for volume in self.volumes.indices() {
             let parameters = Packet::SyncParam(self.own_sync_parameters(volume, peer));
             self.send(peer, Stream::Data, volume, &parameters);
             self.send_sizes(volume, peer, None, 0);
@@ -171,7 +172,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn own_protocol(&self, peer: usize) -> Protocol {
+    pub(in crate::replica) fn own_protocol(&self, peer: PeerIndex) -> Protocol {
         let settings = &self.peers[peer].settings;
         let [after_sb_0pri, after_sb_1pri, after_sb_2pri] = settings.after_split_brain;
         Protocol {
@@ -187,7 +188,7 @@ impl Resource {
         }
     }
 
-    fn on_protocol(&mut self, peer: usize, theirs: Protocol) {
+    fn on_protocol(&mut self, peer: PeerIndex, theirs: Protocol) {
         if self.ends_with_word(peer, &theirs) {
             return;
         }
@@ -227,7 +228,13 @@ impl Resource {
     }
 
     /// Sends P_SIZES. A `c_size` of 0 asks the peer for its own.
-    pub(in crate::replica) fn send_sizes(&mut self, volume: usize, peer: usize, c_size: Option<u64>, flags: u16) {
+    pub(in crate::replica) fn send_sizes(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        c_size: Option<u64>,
+        flags: u16,
+    ) {
         let version = self.version(peer);
         let state = &self.volumes[volume];
         let d_size = state.disk.as_ref().filter(|_| state.disk_state >= DiskState::Negotiating).map_or(0, Disk::room);
@@ -256,7 +263,7 @@ impl Resource {
     }
 
     /// Handles P_SIZES: sets the device to the largest size that both nodes can hold.
-    pub(in crate::replica) fn on_sizes(&mut self, volume: usize, peer: usize, theirs: Sizes) {
+    pub(in crate::replica) fn on_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Sizes) {
         if self.is_unknown_to_peer(volume, peer) {
             // The role and disk state may have changed since they were sent.
             return self.lose_connection(
@@ -313,7 +320,7 @@ impl Resource {
     }
 
     /// Sends the sizes, UUIDs and state of a disk that was attached while connected.
-    pub(in crate::replica) fn send_attach_offer(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_attach_offer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.view(volume, peer).conn >= ConnectionState::Connected {
             self.send_sizes(volume, peer, None, 0);
             self.send_uuids(volume, peer);

@@ -14,12 +14,13 @@ use super::link::{Connection, Link, Phase};
 use crate::model::state::ConnectionState;
 use crate::model::time::{Instant, earlier};
 use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::volume::Owner;
 use crate::wire::framing::{PROTOCOL_MIN, Stream};
 use crate::wire::packet::Packet;
 
 impl Resource {
-    pub(in crate::replica) fn peer_deadline(&self, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn peer_deadline(&self, peer: PeerIndex) -> Option<Instant> {
         match &self.peers[peer].connection {
             Connection::Off => self.audience_deadline(peer),
             Connection::Establishing(establish) => establish.next_deadline(),
@@ -36,36 +37,36 @@ impl Resource {
                     self.knock_out(peer),
                     self.early_deadline(peer, link),
                 ];
-                (0..self.volumes.len()).map(of_volume).fold(link.into_iter().fold(None, earlier), earlier)
+                self.volumes.indices().map(of_volume).fold(link.into_iter().fold(None, earlier), earlier)
             }
         }
     }
 
     /// The deadline for the handshake to finish. It allows for the half second that kernel DRBD waits before it sends.
-    fn handshake_deadline(&self, peer: usize, link: &Link) -> Option<Instant> {
+    fn handshake_deadline(&self, peer: PeerIndex, link: &Link) -> Option<Instant> {
         (!matches!(link.phase, Phase::Up)).then(|| self.patience_ends(peer, link))
     }
 
-    fn patience_ends(&self, peer: usize, link: &Link) -> Instant {
+    fn patience_ends(&self, peer: PeerIndex, link: &Link) -> Instant {
         link.opened + 4 * self.peers[peer].settings.ping_timeout + Duration::from_secs(2)
     }
 
     /// The time after which a volume that the peer has not announced counts as not configured there.
-    fn volumes_deadline(&self, peer: usize, link: &Link) -> Option<Instant> {
+    fn volumes_deadline(&self, peer: PeerIndex, link: &Link) -> Option<Instant> {
         let at = self.patience_ends(peer, link);
-        let waits = |volume: usize| self.peers[peer].volumes[volume].sizes.is_none();
-        (at > self.now && matches!(link.phase, Phase::Up) && (0..self.volumes.len()).any(waits)).then_some(at)
+        let waits = |volume: VolumeIndex| self.peers[peer].volumes[volume].sizes.is_none();
+        (at > self.now && matches!(link.phase, Phase::Up) && self.volumes.indices().any(waits)).then_some(at)
     }
 
     /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
-    pub(in crate::replica) fn is_unknown_to_peer(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_unknown_to_peer(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.peers[peer].link().is_some_and(|link| {
             let silent = self.peers[peer].volumes[volume].sizes.is_none();
             silent && matches!(link.phase, Phase::Up) && self.patience_ends(peer, link) <= self.now
         })
     }
 
-    fn ping_deadline(&self, peer: usize, link: &Link) -> Instant {
+    fn ping_deadline(&self, peer: PeerIndex, link: &Link) -> Instant {
         let settings = &self.peers[peer].settings;
         match link.ping_sent {
             Some(sent) => sent + settings.ping_timeout,
@@ -76,18 +77,18 @@ impl Resource {
     }
 
     /// The deadline for the missing meta stream packets that a held-back peer write waits for.
-    fn early_deadline(&self, peer: usize, link: &Link) -> Option<Instant> {
+    fn early_deadline(&self, peer: PeerIndex, link: &Link) -> Option<Instant> {
         link.early.as_ref().map(|(since, ..)| *since + self.peers[peer].settings.ping_timeout)
     }
 
     /// When to close the open epoch, so that a healthy peer can confirm it in time for any `ko-count`.
-    fn epoch_deadline(&self, peer: usize) -> Option<Instant> {
+    fn epoch_deadline(&self, peer: PeerIndex) -> Option<Instant> {
         let towards = &self.peers[peer];
         earlier(towards.log.due(), towards.log.open_since().map(|since| since + towards.settings.timeout / 2))
     }
 
     /// When the oldest outstanding request to the peer exceeds `timeout` × `ko-count`.
-    fn knock_out(&self, peer: usize) -> Option<Instant> {
+    fn knock_out(&self, peer: PeerIndex) -> Option<Instant> {
         let settings = &self.peers[peer].settings;
         if settings.ko_count == 0 {
             return None;
@@ -97,12 +98,12 @@ impl Resource {
         let write = self.peers[peer].log.oldest();
         let read = link.and_then(|link| link.reads_asked.first()).map(|(since, _)| *since);
         let stuck = link.filter(|_| self.backlog(peer) > 0).map(|link| link.data_progress);
-        let awaited = (0..self.volumes.len()).map(|volume| self.awaited_since(volume, peer));
+        let awaited = self.volumes.indices().map(|volume| self.awaited_since(volume, peer));
         awaited.fold(earlier(write, earlier(read, stuck)), earlier).map(|since| since + patience)
     }
 
     /// Since when an application write has waited for a resync, verify or repair range that the peer has not finished.
-    fn awaited_since(&self, volume: usize, peer: usize) -> Option<Instant> {
+    fn awaited_since(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
         let since = |owner| match owner {
             Owner::ResyncRead(read) => self.served_since(read, peer),
             Owner::ResyncPending(first) => self.asked_since(volume, peer, first),
@@ -114,7 +115,7 @@ impl Resource {
         awaited.filter_map(|(owner, waited)| Some(since(owner)?.max(waited))).min()
     }
 
-    pub(in crate::replica) fn on_peer_timer(&mut self, peer: usize) {
+    pub(in crate::replica) fn on_peer_timer(&mut self, peer: PeerIndex) {
         match &self.peers[peer].connection {
             Connection::Off => self.on_audience_timer(peer),
             Connection::Establishing(_) => self.on_establish_timer(peer),
@@ -122,7 +123,7 @@ impl Resource {
         }
     }
 
-    fn on_link_timer(&mut self, peer: usize) {
+    fn on_link_timer(&mut self, peer: PeerIndex) {
         let now = self.now;
         let link = self.peers[peer].link().expect("the caller has seen it");
         if self.handshake_deadline(peer, link).is_some_and(|at| at <= now) {
@@ -154,14 +155,14 @@ impl Resource {
         if self.epoch_deadline(peer).is_some_and(|at| at <= now) {
             self.close_epoch(peer);
         }
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.on_resync_tick(volume, peer);
             self.on_verify_tick(volume, peer);
         }
     }
 
     /// Sends a keepalive ping and starts its timeout.
-    pub(in crate::replica) fn ping(&mut self, peer: usize) {
+    pub(in crate::replica) fn ping(&mut self, peer: PeerIndex) {
         let now = self.now;
         if let Some(link) = self.peers[peer].link_mut() {
             link.ping_sent = Some(now);
@@ -171,7 +172,7 @@ impl Resource {
 
     /// Sends a ping and returns its number. Once it is acknowledged ([`Self::is_answered`]), the peer has read all
     /// earlier packets on the meta stream, and this node has read all that the peer sent there before the ack.
-    pub(in crate::replica) fn numbered_ping(&mut self, peer: usize) -> u64 {
+    pub(in crate::replica) fn numbered_ping(&mut self, peer: PeerIndex) -> u64 {
         let Some(link) = self.peers[peer].link_mut() else { return 0 };
         link.pings += 1;
         let number = link.pings;
@@ -180,11 +181,11 @@ impl Resource {
     }
 
     /// True if the ping with this number has been acknowledged.
-    pub(in crate::replica) fn is_answered(&self, peer: usize, ping: u64) -> bool {
+    pub(in crate::replica) fn is_answered(&self, peer: PeerIndex, ping: u64) -> bool {
         self.peers[peer].link().is_some_and(|link| link.pings_answered >= ping)
     }
 
-    pub(in crate::replica) fn on_ping_ack(&mut self, peer: usize) {
+    pub(in crate::replica) fn on_ping_ack(&mut self, peer: PeerIndex) {
         if let Some(link) = self.peers[peer].link_mut() {
             link.ping_sent = None;
             // An unsolicited PingAck does not count.

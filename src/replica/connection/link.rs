@@ -14,6 +14,7 @@ use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::model::time::Instant;
 use crate::model::units::Sector;
 use crate::replica::admin::handler::Handler;
+use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::receiver::epochs::ReceiveEpochs;
 use crate::replica::receiver::read_queue::{Sparing, Wish};
 use crate::replica::request::congestion::CatchUp;
@@ -86,7 +87,7 @@ pub(in crate::replica) struct Link {
     /// The read pieces requested from the peer, with the time of each request.
     pub(in crate::replica) reads_asked: BTreeSet<(Instant, usize)>,
     /// For protocol A: the value of `data_sent` at which each write counts as handed to the socket.
-    pub(in crate::replica) handed: VecDeque<(u64, usize)>,
+    pub(in crate::replica) handed: VecDeque<(u64, WriteKey)>,
     /// A write that overtook an earlier packet of the meta stream, with its arrival time. The data stream behind it
     /// waits too.
     pub(in crate::replica) early: Option<(Instant, VolumeNumber, Packet)>,
@@ -350,7 +351,7 @@ pub(in crate::replica) struct Peer {
     pub(in crate::replica) conn: ConnectionState,
     pub(in crate::replica) connection: Connection,
     pub(in crate::replica) role: Role,
-    pub(in crate::replica) volumes: Vec<PeerVolume>,
+    pub(in crate::replica) volumes: IndexVec<VolumeIndex, PeerVolume>,
     /// Why this node is StandAlone, or why the last connection attempt failed.
     pub(in crate::replica) reason: Option<String>,
     /// Why the last incoming connection was refused. If it came from the peer, the peer may have stopped trying since.
@@ -375,7 +376,7 @@ pub(in crate::replica) struct Peer {
     /// Bytes of peer writes received and not yet written to disk.
     pub(in crate::replica) received_bytes: u64,
     /// The peer's queued reads that have not started, each with its volume.
-    pub(in crate::replica) wishes: VecDeque<(usize, Wish)>,
+    pub(in crate::replica) wishes: VecDeque<(VolumeIndex, Wish)>,
     /// Bytes being read for the peer. Resync reads count until they are confirmed, others until the reply is sent.
     pub(in crate::replica) serving_bytes: u64,
     /// The number of disks still flushing for the oldest receive epoch.
@@ -451,5 +452,12 @@ impl Peer {
 
     pub(in crate::replica) fn times(&self) -> Times {
         Times { connect_interval: self.settings.connect_interval, first_packet: 4 * self.settings.ping_timeout }
+    }
+}
+
+impl IndexVec<PeerIndex, Peer> {
+    /// The only peer, if one is configured. Code that would be wrong with several peers calls this.
+    pub(in crate::replica) fn sole_peer(&self) -> Option<&Peer> {
+        self.iter().next()
     }
 }

@@ -26,6 +26,7 @@ use crate::model::member::Incarnation;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::BLOCK_BYTES;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, Stream};
 use crate::wire::packet::{Packet, Word};
 use establish::{Establish, Pair, Step};
@@ -55,7 +56,7 @@ pub(super) const ANSWERS_BYTES_MAX: u64 = 16 << 20;
 
 impl Resource {
     /// Starts connecting to the peer, with the first dial after `pause`.
-    pub(super) fn start_connecting(&mut self, peer: usize, pause: Duration) {
+    pub(super) fn start_connecting(&mut self, peer: PeerIndex, pause: Duration) {
         let jitter = Duration::from_millis(self.random.next_u64() % 50);
         self.stop_listening(peer);
         let now = self.now;
@@ -69,13 +70,13 @@ impl Resource {
         self.on_establish_timer(peer);
     }
 
-    pub(super) fn on_establish_timer(&mut self, peer: usize) {
+    pub(super) fn on_establish_timer(&mut self, peer: PeerIndex) {
         let now = self.now;
         self.establish(peer, |establish, steps| establish.on_timer(now, steps));
     }
 
     /// Runs one step of `Establish` and performs its actions. A complete socket pair becomes the link.
-    fn establish(&mut self, peer: usize, step: impl FnOnce(&mut Establish, &mut Vec<Step>)) {
+    fn establish(&mut self, peer: PeerIndex, step: impl FnOnce(&mut Establish, &mut Vec<Step>)) {
         let mut steps = Vec::new();
         if !matches!(self.peers[peer].connection, Connection::Establishing(_)) {
             return;
@@ -104,13 +105,13 @@ impl Resource {
     }
 
     /// Lets a new connection proceed after the previous connection's last write has finished.
-    pub(super) fn after_receive_drained(&mut self, peer: usize) {
+    pub(super) fn after_receive_drained(&mut self, peer: PeerIndex) {
         self.establish(peer, |_, _| {});
     }
 
     /// Retries complete socket pairs that waited for disk I/O before becoming a link.
     pub(super) fn settle_links(&mut self) {
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             if matches!(&self.peers[peer].connection, Connection::Establishing(it) if it.is_complete()) {
                 self.establish(peer, |_, _| {});
             }
@@ -118,15 +119,15 @@ impl Resource {
     }
 
     /// True while the handshake compares the nodes' states. No request may change the role or a disk meanwhile.
-    pub(super) fn is_shaking_hands(&self, peer: usize) -> bool {
-        (0..self.volumes.len()).any(|volume| {
+    pub(super) fn is_shaking_hands(&self, peer: PeerIndex) -> bool {
+        self.volumes.indices().any(|volume| {
             self.view(volume, peer).conn == ConnectionState::WfReportParams && !self.is_unknown_to_peer(volume, peer)
         })
     }
 
     /// True if no flush or checksum from the previous connection's resync is in flight. Its completion would be
     /// attributed to the next resync.
-    fn resync_is_drained(&self, peer: usize) -> bool {
+    fn resync_is_drained(&self, peer: PeerIndex) -> bool {
         !self.pending.iter().any(|(_, ticketed)| match &ticketed.pending {
             Pending::TargetFlush(_, of, _) => *of == peer,
             Pending::TargetChecksum(..) => true,
@@ -134,10 +135,10 @@ impl Resource {
         })
     }
 
-    pub(super) fn perform_establish(&mut self, peer: usize, steps: &[Step]) {
+    pub(super) fn perform_establish(&mut self, peer: PeerIndex, steps: &[Step]) {
         for step in steps {
             match *step {
-                Step::Dial => self.actions.push(Action::Dial { peer }),
+                Step::Dial => self.actions.push(Action::Dial { peer: peer.0 }),
                 Step::Close(socket) => self.actions.push(Action::Close { socket, how: Closing::AtOnce }),
                 Step::Introduce(socket, stream) => {
                     let packet = if stream == Stream::Data { Packet::InitialData } else { Packet::InitialMeta };
@@ -150,7 +151,7 @@ impl Resource {
         }
     }
 
-    pub(super) fn on_dialled(&mut self, peer: usize, socket: SocketId) {
+    pub(super) fn on_dialled(&mut self, peer: PeerIndex, socket: SocketId) {
         if !matches!(self.peers[peer].connection, Connection::Establishing(_)) {
             self.actions.push(Action::Close { socket, how: Closing::AtOnce });
             return;
@@ -159,7 +160,7 @@ impl Resource {
         self.establish(peer, |establish, steps| establish.on_dialled(now, socket, steps));
     }
 
-    pub(super) fn on_dial_failed(&mut self, peer: usize, reason: &str) {
+    pub(super) fn on_dial_failed(&mut self, peer: PeerIndex, reason: &str) {
         let jitter = self.random.next_u64();
         let now = self.now;
         if matches!(self.peers[peer].connection, Connection::Establishing(_)) {
@@ -174,7 +175,7 @@ impl Resource {
         self.establish(peer, |establish, _| establish.on_dial_failed(now, jitter));
     }
 
-    pub(super) fn on_accepted(&mut self, peer: usize, socket: SocketId) {
+    pub(super) fn on_accepted(&mut self, peer: PeerIndex, socket: SocketId) {
         if self.peers[peer].listens {
             return self.give_audience(peer, socket);
         }
@@ -187,7 +188,7 @@ impl Resource {
     }
 
     pub(super) fn on_received(&mut self, socket: SocketId, bytes: Bytes) {
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             match &mut self.peers[peer].connection {
                 Connection::Linked(link)
                     if link.data == socket || Mutant::AcceptOldConnectionBytes.active() && link.meta != socket =>
@@ -211,7 +212,7 @@ impl Resource {
         }
     }
 
-    fn begin_link(&mut self, peer: usize, pair: Pair) {
+    fn begin_link(&mut self, peer: PeerIndex, pair: Pair) {
         let now = self.now;
         let state = &mut self.peers[peer];
         (state.reason, state.turned_away, state.last_loss) = (None, None, None);
@@ -259,7 +260,7 @@ impl Resource {
     }
 
     /// Processes all complete packets buffered for a stream. This may end the link.
-    pub(super) fn read_packets(&mut self, peer: usize, stream: Stream) {
+    pub(super) fn read_packets(&mut self, peer: PeerIndex, stream: Stream) {
         loop {
             if stream == Stream::Data && self.is_flooded(peer) {
                 let reason = "it sends on and on, and what it has sent cannot be done yet";
@@ -293,7 +294,7 @@ impl Resource {
     }
 
     /// Queues a packet for a volume on the given stream.
-    pub(super) fn send(&mut self, peer: usize, stream: Stream, volume: usize, packet: &Packet) {
+    pub(super) fn send(&mut self, peer: PeerIndex, stream: Stream, volume: VolumeIndex, packet: &Packet) {
         let number = self.volumes.get(volume).map_or(VolumeNumber(0), |volume| volume.settings.number);
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
         let number = if link.version < 100 { VolumeNumber(0) } else { number };
@@ -324,7 +325,7 @@ impl Resource {
     }
 
     /// Queues a packet that belongs to the connection rather than to a volume.
-    pub(super) fn send_connection(&mut self, peer: usize, stream: Stream, packet: &Packet) {
+    pub(super) fn send_connection(&mut self, peer: PeerIndex, stream: Stream, packet: &Packet) {
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
         packet.encode(link.version, link.features, VolumeNumber(0), &mut self.out);
         let head = self.out.split().freeze();
@@ -341,18 +342,18 @@ impl Resource {
     }
 
     /// Bytes queued on the data stream that the socket has not accepted yet.
-    pub(super) fn backlog(&self, peer: usize) -> u64 {
+    pub(super) fn backlog(&self, peer: PeerIndex) -> u64 {
         self.peers[peer].link().map_or(0, |link| link.data_queued - link.data_sent)
     }
 
     /// The number of waiting peer packets: first writes and barriers, then read requests.
-    fn waiting_packets(&self, peer: usize) -> [u64; 2] {
+    fn waiting_packets(&self, peer: PeerIndex) -> [u64; 2] {
         let towards = &self.peers[peer];
         let held: usize = towards.volumes.iter().map(|volume| volume.sparing.held.len()).sum();
         [self.peer_writes.len() + towards.receive.barriers(), towards.wishes.len() + held].map(|count| count as u64)
     }
 
-    fn is_flooded(&self, peer: usize) -> bool {
+    fn is_flooded(&self, peer: PeerIndex) -> bool {
         let is_much = self.peers[peer].received_bytes > FLOOD_BYTES;
         let are_many = self.waiting_packets(peer).iter().any(|count| *count > FLOOD_PACKETS);
         (is_much || are_many) && self.peers[peer].link().is_some()
@@ -360,14 +361,14 @@ impl Resource {
 
     /// Pauses reading the data stream while too much received work waits, and resumes at half the limit. The backlog
     /// drains through the local disks alone, so two throttled nodes cannot deadlock.
-    pub(super) fn regulate(&mut self, peer: usize) {
+    pub(super) fn regulate(&mut self, peer: PeerIndex) {
         if self.peers[peer].link().is_none() {
             return;
         }
         let writes_max = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_BYTES;
         // Do not throttle while a source's writes wait for the resync UUID: that packet is behind them in the stream,
         // and writes for other volumes may be in a later epoch.
-        let wait_for_name = self.volumes.iter().zip(&self.peers[peer].volumes).any(|(volume, at)| {
+        let wait_for_name = self.volumes.iter().zip(self.peers[peer].volumes.iter()).any(|(volume, at)| {
             volume.peer_write_gate == Some(u64::MAX) && at.sync_id.is_none() && !volume.gated_peer_writes.is_empty()
         });
         let [unwritten, wishes] = self.waiting_packets(peer);
@@ -391,7 +392,7 @@ impl Resource {
         }
         let now = self.now;
         let Some(peer) =
-            (0..self.peers.len()).find(|peer| self.peers[*peer].link().is_some_and(|link| link.data == socket))
+            self.peers.indices().find(|peer| self.peers[*peer].link().is_some_and(|link| link.data == socket))
         else {
             return;
         };
@@ -417,14 +418,14 @@ impl Resource {
         }
         self.regulate(peer);
         // Resume any bitmap transfer that waited for the socket.
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.pump_bitmap(volume, peer);
         }
     }
 
     pub(super) fn on_closed(&mut self, socket: SocketId, reason: &str) {
         let now = self.now;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let linked = self.peers[peer].link().filter(|link| link.data == socket || link.meta == socket);
             if let Some(link) = linked {
                 let state = if link.leaving { ConnectionState::TearDown } else { ConnectionState::NetworkFailure };
@@ -440,7 +441,7 @@ impl Resource {
     }
 
     /// Ends the connection after a failure that may be transient, and starts reconnecting.
-    pub(super) fn lose_connection(&mut self, peer: usize, state: ConnectionState, reason: &str) {
+    pub(super) fn lose_connection(&mut self, peer: PeerIndex, state: ConnectionState, reason: &str) {
         if self.peers[peer].link().is_none() {
             return;
         }
@@ -460,7 +461,7 @@ impl Resource {
     /// Goes StandAlone until an operator reconnects. The sockets linger so that the peer can reach the same result from
     /// the packets already sent: kernel DRBD treats a closed meta stream as a network failure and ignores the rest of
     /// the data stream.
-    pub(super) fn stand_alone(&mut self, peer: usize, reason: &str) {
+    pub(super) fn stand_alone(&mut self, peer: PeerIndex, reason: &str) {
         let name = self.peers[peer].settings.name.clone();
         self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
@@ -470,7 +471,7 @@ impl Resource {
 
     /// Like `stand_alone`, but keeps reconnecting if the remote end has not authenticated yet, so that an unknown host
     /// cannot make this node StandAlone.
-    pub(super) fn refuse_caller(&mut self, peer: usize, reason: &str) {
+    pub(super) fn refuse_caller(&mut self, peer: PeerIndex, reason: &str) {
         let state = &self.peers[peer];
         let is_stranger = state.link().is_some_and(|link| match link.phase {
             Phase::Features => state.digests.authentication.is_some(),
@@ -485,18 +486,18 @@ impl Resource {
     }
 
     /// Ends the connection or connection attempt. `state` gives the cause; Disconnecting ends in StandAlone.
-    pub(super) fn end_link(&mut self, peer: usize, state: ConnectionState) {
+    pub(super) fn end_link(&mut self, peer: PeerIndex, state: ConnectionState) {
         // The node that asked to disconnect closes the sockets. If this node closed right after its reply, kernel DRBD
         // might see the close first, treat it as a failure, and fence this node.
         let how = if state == ConnectionState::TearDown { Closing::Lingering } else { Closing::Drained };
         self.close_link(peer, state, how);
     }
 
-    fn close_link(&mut self, peer: usize, state: ConnectionState, how: Closing) {
+    fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
         self.stop_listening(peer);
         if self.peers[peer].link().is_some_and(|link| matches!(link.phase, Phase::Up)) {
             let writes_too = self.may_write_beside(peer);
-            for (at, volume) in self.peers[peer].volumes.iter_mut().zip(&self.volumes) {
+            for (at, volume) in self.peers[peer].volumes.iter_mut().zip(self.volumes.iter()) {
                 // A connection too short to learn the peer's role changes nothing for writes still awaiting
                 // retransmission.
                 at.wrote_too = writes_too || at.wrote_too && !volume.owed.is_empty();
@@ -530,16 +531,16 @@ impl Resource {
 
     /// Abandons all work in flight on an ended link, after the new state and any I/O freeze are in effect. `start` is
     /// the peer's incarnation, if it was in sync.
-    fn on_link_ended(&mut self, peer: usize, was_there: bool, start: Option<Incarnation>) {
+    fn on_link_ended(&mut self, peer: PeerIndex, was_there: bool, start: Option<Incarnation>) {
         self.peers[peer].role = Role::Unknown;
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.decide_alone(volume);
         }
         self.give_up_unconfirmed(peer, start);
         self.give_up_remote_reads(peer);
         self.give_up_peer_writes(peer);
         self.make_way();
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.peers[peer].volumes[volume].forget_connection();
             self.give_up_resync(volume, peer);
             self.stop_waiting_for_name(volume);
@@ -554,7 +555,7 @@ impl Resource {
 
     /// Resolves a Negotiating disk after the connection is lost. Its state comes from its own metadata, unless it
     /// missed writes.
-    fn decide_alone(&mut self, volume: usize) {
+    fn decide_alone(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].disk_state != DiskState::Negotiating {
             return;
         }
@@ -567,12 +568,12 @@ impl Resource {
     }
 
     /// The negotiated protocol version, or the highest supported one without a link.
-    pub(super) fn version(&self, peer: usize) -> u32 {
+    pub(super) fn version(&self, peer: PeerIndex) -> u32 {
         self.peers[peer].link().map_or(crate::wire::framing::PROTOCOL_MAX, |link| link.version)
     }
 
     /// True if the link to the peer has negotiated `feature`.
-    pub(super) fn has_feature(&self, peer: usize, feature: Features) -> bool {
+    pub(super) fn has_feature(&self, peer: PeerIndex, feature: Features) -> bool {
         self.peers[peer].link().is_some_and(|link| link.features.contains(feature))
     }
 }

@@ -6,6 +6,7 @@
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::why::Explanation;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::extension::Extension;
 
 /// The offsets of both nodes. `None`: that node gives the resource no port of its own, or has not sent its offset.
@@ -13,7 +14,7 @@ use crate::wire::extension::Extension;
 pub(in crate::replica) struct NbdPort {
     own: Option<u32>,
     /// The peer and its offset. It outlives the connection, since a failover begins with a lost connection.
-    peer: Option<(usize, u32)>,
+    peer: Option<(PeerIndex, u32)>,
 }
 
 impl Resource {
@@ -22,14 +23,14 @@ impl Resource {
         self.nbd_port.own = offset;
     }
 
-    pub(in crate::replica) fn send_nbd_port_offset(&mut self, peer: usize) {
+    pub(in crate::replica) fn send_nbd_port_offset(&mut self, peer: PeerIndex) {
         self.nbd_port.peer = None;
         if let Some(offset) = self.nbd_port.own.filter(|_| self.has_extension(peer) && !self.volumes.is_empty()) {
-            self.send_extension(0, peer, &Extension::NbdPortOffset(offset));
+            self.send_extension(VolumeIndex::FIRST, peer, &Extension::NbdPortOffset(offset));
         }
     }
 
-    pub(in crate::replica) fn on_nbd_port_offset(&mut self, peer: usize, offset: u32) {
+    pub(in crate::replica) fn on_nbd_port_offset(&mut self, peer: PeerIndex, offset: u32) {
         self.nbd_port.peer = Some((peer, offset));
         if let Some(Explanation { fact, .. }) = self.nbd_port_mismatch() {
             self.log(LogLevel::Error, fact);

@@ -5,6 +5,7 @@ use crate::model::ids::VolumeNumber;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::receiver::read_queue::Wish;
 use crate::replica::request::Net;
 use crate::wire::extension::EXTENSION;
@@ -12,7 +13,13 @@ use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, Packet, UuidFlags};
 
 impl Resource {
-    pub(in crate::replica) fn on_packet(&mut self, peer: usize, stream: Stream, number: VolumeNumber, packet: Packet) {
+    pub(in crate::replica) fn on_packet(
+        &mut self,
+        peer: PeerIndex,
+        stream: Stream,
+        number: VolumeNumber,
+        packet: Packet,
+    ) {
         if matches!(packet, Packet::InitialData | Packet::InitialMeta) {
             return;
         }
@@ -25,11 +32,11 @@ impl Resource {
         }
     }
 
-    fn volume_of(&self, number: VolumeNumber) -> Option<usize> {
-        self.volumes.iter().position(|volume| volume.settings.number == number)
+    fn volume_of(&self, number: VolumeNumber) -> Option<VolumeIndex> {
+        self.volumes.position(|volume| volume.settings.number == number)
     }
 
-    fn on_data_packet(&mut self, peer: usize, number: VolumeNumber, packet: Packet) {
+    fn on_data_packet(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
         match packet {
             Packet::Barrier(barrier) => return self.on_barrier(peer, barrier),
             Packet::Ignored(EXTENSION) => return self.on_extension(peer, number),
@@ -48,7 +55,7 @@ impl Resource {
         self.on_volume_packet(volume, peer, packet);
     }
 
-    fn on_unknown_volume(&mut self, peer: usize, number: VolumeNumber, packet: &Packet) {
+    fn on_unknown_volume(&mut self, peer: PeerIndex, number: VolumeNumber, packet: &Packet) {
         let name = self.packet_name(peer, packet);
         let sentence = format!("{name} packet received for volume {number}, which is not configured locally");
         let harmless = matches!(
@@ -62,11 +69,11 @@ impl Resource {
         }
     }
 
-    fn packet_name(&self, peer: usize, packet: &Packet) -> String {
+    fn packet_name(&self, peer: PeerIndex, packet: &Packet) -> String {
         packet.command(self.version(peer)).map_or_else(|| "unknown".to_owned(), |command| command.to_string())
     }
 
-    fn on_volume_packet(&mut self, volume: usize, peer: usize, packet: Packet) {
+    fn on_volume_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
         match packet {
             Packet::Data(data) => self.on_data(volume, peer, data),
             Packet::Trim(trim) => self.on_zeroes(volume, peer, &trim, true),
@@ -107,7 +114,7 @@ impl Resource {
         }
     }
 
-    fn on_meta_packet(&mut self, peer: usize, number: VolumeNumber, packet: Packet) {
+    fn on_meta_packet(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
         match packet {
             Packet::Ping => return self.send_connection(peer, Stream::Meta, &Packet::PingAck),
             Packet::PingAck => return self.on_ping_ack(peer),
@@ -159,7 +166,7 @@ impl Resource {
     }
 
     /// Handles the peer's positive or negative acknowledgement of a local write.
-    fn on_write_ack(&mut self, volume: usize, peer: usize, ack: &BlockAck, net: Net) {
+    fn on_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, net: Net) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.on_net(write, peer, net);
             self.retire(write);
@@ -167,7 +174,7 @@ impl Resource {
     }
 
     /// Handles the ack of an application write during a resync, which also makes its blocks in sync.
-    fn on_write_in_sync(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
+    fn on_write_in_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             let range = self.writes[write].range;
             match self.writes[write].local {
@@ -184,11 +191,11 @@ impl Resource {
 
     pub(in crate::replica) fn acknowledged_write(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         ack: &BlockAck,
-    ) -> Option<usize> {
-        let key = usize::try_from(ack.block_id.to_u64()).unwrap_or(usize::MAX);
+    ) -> Option<WriteKey> {
+        let key = WriteKey(usize::try_from(ack.block_id.to_u64()).unwrap_or(usize::MAX));
         let found = self
             .writes
             .get(key)

@@ -15,6 +15,7 @@ use crate::model::state::{ConnectionState, Role};
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::index::PeerIndex;
 use crate::wire::packet::Uuids;
 
 /// The timeout for the new connection and its handshake.
@@ -31,7 +32,7 @@ pub(in crate::replica) struct Rejoin {
 
 impl Resource {
     /// Forces a reconnect, for example because the disk lost cached peer writes. On a Primary, I/O waits for it.
-    pub(in crate::replica) fn part_to_rejoin(&mut self, peer: usize, reason: &str) {
+    pub(in crate::replica) fn part_to_rejoin(&mut self, peer: PeerIndex, reason: &str) {
         if self.role == Role::Primary {
             // If several disks fail at once, the first has already ended the connection.
             let may_have_gone_on =
@@ -62,7 +63,7 @@ impl Resource {
         if self.suspended_no_data && !self.settings.suspend_without_data {
             self.suspended_no_data = false;
             self.log(LogLevel::Error, "the disk has failed, and the peer has not come back: I/O fails");
-            (0..self.volumes.len()).for_each(|volume| self.release_frozen(volume));
+            self.volumes.indices().for_each(|volume| self.release_frozen(volume));
         }
     }
 }

@@ -12,6 +12,7 @@ use super::digests::NamedHash;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::ResyncSettings;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, SyncParam};
@@ -41,11 +42,11 @@ fn as_told(own: ResyncSettings, theirs: &SyncParam, version: u32) -> ResyncSetti
 
 impl Resource {
     /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
-    pub(in crate::replica) fn resync_settings(&self, volume: usize, peer: usize) -> ResyncSettings {
+    pub(in crate::replica) fn resync_settings(&self, volume: VolumeIndex, peer: PeerIndex) -> ResyncSettings {
         self.peers[peer].volumes[volume].told_resync.unwrap_or(self.volumes[volume].settings.resync)
     }
 
-    pub(in crate::replica) fn own_sync_parameters(&self, volume: usize, peer: usize) -> SyncParam {
+    pub(in crate::replica) fn own_sync_parameters(&self, volume: VolumeIndex, peer: PeerIndex) -> SyncParam {
         let resync = &self.volumes[volume].settings.resync;
         let settings = &self.peers[peer].settings;
         SyncParam {
@@ -60,7 +61,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_sync_parameters(&mut self, volume: usize, peer: usize, theirs: &SyncParam) {
+    pub(in crate::replica) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
         let own = self.own_sync_parameters(volume, peer);
         let version = self.version(peer);
         let rows = [
@@ -85,7 +86,7 @@ impl Resource {
 
     /// Adopts a digest that the peer changed while connected; an empty name changes nothing. Returns false if the
     /// algorithm is unknown.
-    fn take_over_digest(&mut self, peer: usize, option: &str, name: &str) -> bool {
+    fn take_over_digest(&mut self, peer: PeerIndex, option: &str, name: &str) -> bool {
         if name.is_empty() {
             return true;
         }
@@ -100,9 +101,9 @@ impl Resource {
     }
 
     /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
-    pub(in crate::replica) fn tell_pace(&mut self, volume: usize) {
+    pub(in crate::replica) fn tell_pace(&mut self, volume: VolumeIndex) {
         let own = self.volumes[volume].settings.resync;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let state = &mut self.peers[peer].volumes[volume];
             state.told_resync = None;
             if let Some(target) = state.resync.as_mut().and_then(crate::replica::resync::Resync::target) {
@@ -118,7 +119,7 @@ impl Resource {
         }
     }
 
-    fn take_over_pace(&mut self, volume: usize, peer: usize, told: ResyncSettings) {
+    fn take_over_pace(&mut self, volume: VolumeIndex, peer: PeerIndex, told: ResyncSettings) {
         if told == self.resync_settings(volume, peer) {
             return;
         }

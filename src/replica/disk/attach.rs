@@ -35,6 +35,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::event::{DeviceFacts, DiskError, RememberedSizes};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::volume::{Disk, Pending, WRITE_BACK_INTERVAL};
 
 /// Bitmap bytes read by one operation.
@@ -87,7 +88,7 @@ pub(in crate::replica) enum Closing {
 }
 
 impl Resource {
-    pub(in crate::replica) fn begin_attach(&mut self, command: CommandId, volume: usize, facts: DeviceFacts) {
+    pub(in crate::replica) fn begin_attach(&mut self, command: CommandId, volume: VolumeIndex, facts: DeviceFacts) {
         if self.volumes[volume].disk_state != DiskState::Diskless || self.volumes[volume].attach.is_some() {
             let refusal = Refusal::configuration(
                 ConfigurationRefusal::AlreadyAttached,
@@ -99,7 +100,7 @@ impl Resource {
         let sizes = places_to_look(self.volumes[volume].settings.placement, facts);
         if sizes.is_empty() {
             let sentence = format!("a device of {} bytes has no room for metadata", facts.metadata_bytes);
-            self.actions.push(Action::ReleaseDisk { volume });
+            self.actions.push(Action::ReleaseDisk { volume: volume.0 });
             self.answer(command, Err(Refusal::configuration(ConfigurationRefusal::MetaDiskTooSmall, sentence)));
             return;
         }
@@ -112,7 +113,7 @@ impl Resource {
 
     fn read_superblock(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         command: CommandId,
         facts: DeviceFacts,
         sizes: Vec<u64>,
@@ -124,14 +125,14 @@ impl Resource {
         self.read_metadata(volume, offset, METADATA_BLOCK_BYTES as u64);
     }
 
-    fn read_metadata(&mut self, volume: usize, offset: u64, bytes: u64) {
+    fn read_metadata(&mut self, volume: VolumeIndex, offset: u64, bytes: u64) {
         let ticket = self.ticket(Pending::Attach(volume));
         self.volumes[volume].in_flight += 1;
         let operation = DiskOperation::Read { area: Area::Metadata, offset, bytes };
-        self.actions.push(Action::Disk { volume, ticket, operation });
+        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
-    pub(in crate::replica) fn on_attach_io(&mut self, volume: usize, result: Result<Bytes, DiskError>) {
+    pub(in crate::replica) fn on_attach_io(&mut self, volume: VolumeIndex, result: Result<Bytes, DiskError>) {
         let Some(attach) = self.volumes[volume].attach.take() else { return };
         match result {
             Ok(bytes) => self.attach_step(volume, attach, bytes),
@@ -142,7 +143,7 @@ impl Resource {
         }
     }
 
-    fn attach_step(&mut self, volume: usize, attach: Attach, bytes: Bytes) {
+    fn attach_step(&mut self, volume: VolumeIndex, attach: Attach, bytes: Bytes) {
         let Attach { command, facts, stage } = attach;
         match stage {
             Stage::Superblock { sizes, found } => {
@@ -160,7 +161,7 @@ impl Resource {
 
     fn on_superblock_read(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         command: CommandId,
         facts: DeviceFacts,
         mut sizes: Vec<u64>,
@@ -222,7 +223,7 @@ impl Resource {
 
     fn on_log_read(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         command: CommandId,
         facts: DeviceFacts,
         mut superblock: Superblock,
@@ -269,7 +270,14 @@ impl Resource {
         self.read_bitmap(volume, command, facts, 0, replay);
     }
 
-    fn read_bitmap(&mut self, volume: usize, command: CommandId, facts: DeviceFacts, page: usize, replay: Replay) {
+    fn read_bitmap(
+        &mut self,
+        volume: VolumeIndex,
+        command: CommandId,
+        facts: DeviceFacts,
+        page: usize,
+        replay: Replay,
+    ) {
         let disk = self.volumes[volume].disk.as_ref().expect("made before its bitmap is read");
         let pages = disk.bitmap.page_count();
         if page == pages {
@@ -283,7 +291,7 @@ impl Resource {
 
     fn on_bitmap_read(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         command: CommandId,
         facts: DeviceFacts,
         mut page: usize,
@@ -299,7 +307,7 @@ impl Resource {
     }
 
     /// Marks blocks that a crash may have left different as out of sync, then starts the ordered metadata writes.
-    fn apply_replay(&mut self, volume: usize, command: CommandId, facts: DeviceFacts, replay: Replay) {
+    fn apply_replay(&mut self, volume: VolumeIndex, command: CommandId, facts: DeviceFacts, replay: Replay) {
         let disk = self.volumes[volume].disk.as_mut().expect("made before its log is applied");
         let was_primary = disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND);
         let mut sentence = None;
@@ -333,7 +341,7 @@ impl Resource {
     }
 
     /// Continues an attach or a clean close after the bitmap pages are written.
-    pub(in crate::replica) fn close_with_superblock(&mut self, volume: usize) {
+    pub(in crate::replica) fn close_with_superblock(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].attach.is_some() {
             return self.claim_disk(volume);
         }
@@ -342,7 +350,7 @@ impl Resource {
         }
     }
 
-    fn empty_log(&mut self, volume: usize, closing: bool) {
+    fn empty_log(&mut self, volume: VolumeIndex, closing: bool) {
         let pending = if closing { Pending::CleanClose(volume) } else { Pending::Attach(volume) };
         let ticket = self.ticket(pending);
         let state = &mut self.volumes[volume];
@@ -351,12 +359,12 @@ impl Resource {
         let payload = initialised_block().repeat(disk.layout.striping.ring_blocks() as usize).into();
         let offset = disk.layout.activity_log;
         let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush: true, fua: true };
-        self.actions.push(Action::Disk { volume, ticket, operation });
+        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
     /// Writes a superblock that marks the disk as in use and its activity log as obsolete. Otherwise a log torn while
     /// being emptied would mark everything out of sync.
-    fn claim_disk(&mut self, volume: usize) {
+    fn claim_disk(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         let disk = state.disk.as_mut().expect("the disk whose log was applied");
         if state.attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::Replayed)) {
@@ -368,7 +376,7 @@ impl Resource {
         disk.writer.after_superblock(Then::Attached);
     }
 
-    pub(in crate::replica) fn on_disk_claimed(&mut self, volume: usize) {
+    pub(in crate::replica) fn on_disk_claimed(&mut self, volume: VolumeIndex) {
         match self.volumes[volume].attach.as_ref().map(|attach| &attach.stage) {
             Some(Stage::Replayed) => self.empty_log(volume, false),
             _ => self.settle_place(volume),
@@ -377,7 +385,7 @@ impl Resource {
 
     /// Moves the metadata to the end of the device if necessary, then finishes the attach. The superblock already marks
     /// the disk as in use.
-    pub(in crate::replica) fn settle_place(&mut self, volume: usize) {
+    pub(in crate::replica) fn settle_place(&mut self, volume: VolumeIndex) {
         let (Some(found), Some(disk)) = (self.volumes[volume].measured, self.volumes[volume].disk.as_ref()) else {
             return self.finish_attach(volume);
         };
@@ -416,18 +424,18 @@ impl Resource {
     }
 
     /// Fails the attach because the metadata cannot move to the end of its device.
-    pub(in crate::replica) fn refuse_place(&mut self, volume: usize, refusal: Refusal) {
+    pub(in crate::replica) fn refuse_place(&mut self, volume: VolumeIndex, refusal: Refusal) {
         if let Some(attach) = self.volumes[volume].attach.take() {
             self.fail_attach(volume, attach.command, refusal);
         }
     }
 
-    pub(in crate::replica) fn finish_attach(&mut self, volume: usize) {
+    pub(in crate::replica) fn finish_attach(&mut self, volume: VolumeIndex) {
         // The attach may have failed while the superblock was being written.
         let Some(mut attach) = self.volumes[volume].attach.take() else { return };
         // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
         let has_stragglers = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
-        if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() || has_stragglers {
+        if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() || has_stragglers {
             attach.stage = Stage::HandshakeEnds;
             self.volumes[volume].attach = Some(attach);
             return;
@@ -454,7 +462,7 @@ impl Resource {
         state.remembered = from_metadata;
         state.may_swap_node_ids = false;
         state.write_back_at = Some(now + WRITE_BACK_INTERVAL);
-        let reachable = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
+        let reachable = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         // The peer's disk, or its record of that disk, decides whether a Consistent one is current.
         let is_asked = from_metadata == DiskState::Consistent && self.is_connected_with_records(volume);
         if self.role == Role::Primary && !reachable && from_metadata < DiskState::UpToDate && !is_asked {
@@ -464,7 +472,7 @@ impl Resource {
         if let Err(refusal) = self.may_show(volume).and_then(|()| self.settle_size(volume, reachable)) {
             return self.fail_attach(volume, attach.command, refusal);
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let index = self.generation_index(volume, peer);
             let disk = self.volumes[volume].disk.as_ref().expect("attached");
             let may_be_done = generation::resync_may_have_ended(&disk.superblock.generations, index);
@@ -474,30 +482,30 @@ impl Resource {
             at.may_be_read_there |= is_alone && !self.door.is_managed();
         }
         // The handshake must compare the UUIDs that the peer sends in reply to the attach, not earlier ones.
-        (0..self.peers.len()).for_each(|peer| self.peers[peer].volumes[volume].forget_uuids());
-        let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
+        self.peers.indices().for_each(|peer| self.peers[peer].volumes[volume].forget_uuids());
+        let connected = self.peers.indices().any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
         // A diskless peer compares no generations, and would treat a Negotiating disk as current.
-        let is_compared = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk > DiskState::Failed);
+        let is_compared = self.peers.indices().any(|peer| self.view(volume, peer).pdsk > DiskState::Failed);
         let negotiates = connected && (is_compared || from_metadata != DiskState::Outdated);
         let new = if negotiates { DiskState::Negotiating } else { from_metadata };
         self.recall_old_peers(volume);
         self.set_disk_state(volume, new);
         if connected {
-            (0..self.peers.len()).for_each(|peer| self.send_attach_offer(volume, peer));
+            self.peers.indices().for_each(|peer| self.send_attach_offer(volume, peer));
         }
         self.answer(attach.command, Ok(()));
     }
 
     /// Retries an attach that waits in `Stage::HandshakeEnds`. Called at the end of each event.
-    pub(in crate::replica) fn settle_attach(&mut self, volume: usize) {
+    pub(in crate::replica) fn settle_attach(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::HandshakeEnds)) {
             self.finish_attach(volume);
         }
     }
 
     /// Refuses to attach a disk on a diskless Primary if it is older than the data that applications have seen.
-    pub(in crate::replica) fn may_show(&self, volume: usize) -> Result<(), Refusal> {
-        let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
+    pub(in crate::replica) fn may_show(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+        let connected = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if connected || !self.is_passed_by(volume) || self.may_compare_with_stale_peer(volume) {
             return Ok(());
         }
@@ -514,17 +522,17 @@ impl Resource {
 
     /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve
     /// I/O until it is compared with a disk that has that data.
-    pub(in crate::replica) fn is_passed_by(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn is_passed_by(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let other = !state.exposed.is_none() && !state.exposed.same_as(own);
-        let may_lack = state.left_behind && !(0..self.peers.len()).any(|peer| self.is_proven_current(volume, peer));
+        let may_lack = state.left_behind && !self.peers.indices().any(|peer| self.is_proven_current(volume, peer));
         self.role == Role::Primary && (other || may_lack || self.is_known_stale(volume))
     }
 
     fn agreed_sectors(
         &self,
-        volume: usize,
+        volume: VolumeIndex,
         facts: &DeviceFacts,
         superblock: &Superblock,
         layout: &Layout,
@@ -553,15 +561,15 @@ impl Resource {
     }
 
     /// The device size already visible to applications or the peer, if any. An attach must not change it.
-    fn shown_sectors(&self, volume: usize) -> Option<u64> {
+    fn shown_sectors(&self, volume: VolumeIndex) -> Option<u64> {
         let current = self.volumes[volume].device_sectors;
-        let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
+        let connected = self.peers.indices().any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
         (current > 0 && (connected || self.role == Role::Primary)).then_some(current)
     }
 
     /// Gives the attaching disk and the replicated device the same size. The device may have become visible, or changed
     /// its visible size, during the attach.
-    fn settle_size(&mut self, volume: usize, data_is_reachable: bool) -> Result<(), Refusal> {
+    fn settle_size(&mut self, volume: VolumeIndex, data_is_reachable: bool) -> Result<(), Refusal> {
         let shown = self.shown_sectors(volume);
         let is_primary = self.role == Role::Primary;
         let state = &mut self.volumes[volume];
@@ -570,7 +578,7 @@ impl Resource {
         let sectors = shown.unwrap_or(own);
         fits(sectors, disk.layout.usable_sectors.min(disk.facts.data_bytes / SECTOR_BYTES))?;
         if sectors < own && state.remembered >= DiskState::Outdated && !data_is_reachable && !is_primary {
-            if let Some(peer) = (0..self.peers.len()).find(|peer| self.could_grow_there(volume, *peer, own)) {
+            if let Some(peer) = self.peers.indices().find(|peer| self.could_grow_there(volume, *peer, own)) {
                 let reason = "an attached disk has grown since the last handshake; negotiating the size again";
                 self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
                 return self.settle_size(volume, false);
@@ -587,7 +595,7 @@ impl Resource {
         Ok(())
     }
 
-    fn could_grow_there(&self, volume: usize, peer: usize, sectors: u64) -> bool {
+    fn could_grow_there(&self, volume: VolumeIndex, peer: PeerIndex, sectors: u64) -> bool {
         let sizes = self.peers[peer].link().and(self.peers[peer].volumes[volume].sizes.as_ref());
         sizes.is_some_and(|sizes| super::resize::stricter(sizes.d_size, sizes.u_size) >= sectors)
     }
@@ -607,7 +615,7 @@ impl Resource {
         }
     }
 
-    fn fail_attach(&mut self, volume: usize, command: CommandId, refusal: Refusal) {
+    fn fail_attach(&mut self, volume: VolumeIndex, command: CommandId, refusal: Refusal) {
         self.volumes[volume].attach = None;
         self.log(
             LogLevel::Warn,
@@ -619,7 +627,7 @@ impl Resource {
     }
 
     /// Starts a clean close of a healthy disk, so that shimai or kernel DRBD can attach it again.
-    pub(in crate::replica) fn begin_close(&mut self, volume: usize) {
+    pub(in crate::replica) fn begin_close(&mut self, volume: VolumeIndex) {
         // A disk that is still attaching or has failed is released as is. Its log may name extents that are not in the
         // bitmap yet, and failed metadata writes cannot be waited for.
         let unfinished = self.volumes[volume].attach.take();
@@ -639,7 +647,7 @@ impl Resource {
 
     /// Advances the close or release of a Failed disk once no I/O is in flight. Called after each completion on such a
     /// disk.
-    pub(in crate::replica) fn release_if_drained(&mut self, volume: usize) {
+    pub(in crate::replica) fn release_if_drained(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         if state.disk_state != DiskState::Failed || state.in_flight > 0 {
             return;
@@ -667,14 +675,14 @@ impl Resource {
     /// Marks writes that the peer has not confirmed as out of sync, before the activity log that covers them is
     /// emptied. If the peer's disk fails before it starts a new generation, both disks later have the same generation,
     /// so this one is flagged as a crashed Primary.
-    fn mark_unconfirmed(&mut self, volume: usize) {
+    fn mark_unconfirmed(&mut self, volume: VolumeIndex) {
         let unconfirmed = self.writes.iter().filter(|(_, write)| write.volume == volume);
         let ranges: Vec<_> = unconfirmed.map(|(_, write)| write.range).collect();
         for range in ranges {
             self.mark_out_of_sync(volume, range);
         }
         // Writes from a connection that has already ended are marked already.
-        let differs = (0..self.peers.len()).any(|peer| self.bits_left(volume, peer) > 0);
+        let differs = self.peers.indices().any(|peer| self.bits_left(volume, peer) > 0);
         let leaves_as_primary = self.role == Role::Primary && differs;
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.crashed_primary |= leaves_as_primary;
@@ -682,7 +690,7 @@ impl Resource {
     }
 
     /// Writes bitmap pages that were dirtied during the close. Returns true if the close must wait for them.
-    fn writes_late_bits(&mut self, volume: usize) -> bool {
+    fn writes_late_bits(&mut self, volume: VolumeIndex) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
         let late = disk.restores_pages() || disk.bitmap.dirty_pages().next().is_some();
         if late {
@@ -693,7 +701,7 @@ impl Resource {
 
     /// Finishes the close after the clean superblock is written. A newer one may be in flight, because a disconnect
     /// reverts a resync completion that the source may not have processed.
-    pub(in crate::replica) fn disk_is_closed(&mut self, volume: usize) {
+    pub(in crate::replica) fn disk_is_closed(&mut self, volume: VolumeIndex) {
         if self.writes_late_bits(volume) {
             return;
         }
@@ -703,7 +711,7 @@ impl Resource {
         self.release_if_drained(volume);
     }
 
-    pub(in crate::replica) fn on_log_emptied(&mut self, volume: usize) {
+    pub(in crate::replica) fn on_log_emptied(&mut self, volume: VolumeIndex) {
         let primary = self.role == Role::Primary;
         let state = &mut self.volumes[volume];
         let Some(disk) = state.disk.as_mut() else { return };
@@ -723,7 +731,7 @@ impl Resource {
         disk.writer.after_superblock(Then::Closed);
     }
 
-    pub(in crate::replica) fn release_disk(&mut self, volume: usize) {
+    pub(in crate::replica) fn release_disk(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         let mut waiters = Vec::new();
         if let Some(mut disk) = state.disk.take() {
@@ -737,7 +745,7 @@ impl Resource {
         state.peer_write_gate = None;
         state.write_back_at = None;
         state.measured = None;
-        self.actions.push(Action::ReleaseDisk { volume });
+        self.actions.push(Action::ReleaseDisk { volume: volume.0 });
         self.set_disk_state(volume, DiskState::Diskless);
         self.on_disk_released(volume);
         for then in waiters {
@@ -746,7 +754,7 @@ impl Resource {
     }
 
     /// Refuses with `IsDiskless` if the volume has no disk.
-    pub(in crate::replica) fn refuse_without_disk(&self, volume: usize) -> Result<(), Refusal> {
+    pub(in crate::replica) fn refuse_without_disk(&self, volume: VolumeIndex) -> Result<(), Refusal> {
         if self.volumes[volume].disk.is_none() {
             return Err(StateRefusal::IsDiskless.into());
         }

@@ -31,6 +31,7 @@ use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::random::Random;
 use crate::replica::receiver::read_queue::SERVING_BYTES_MAX;
 use crate::replica::request::Local;
@@ -173,12 +174,14 @@ impl Resource {
     /// The checkpoints of a volume, the oldest first, each with what may have changed since.
     #[must_use]
     pub fn checkpoints(&self, volume: usize) -> &BTreeMap<CheckpointId, Changes> {
+        let volume = VolumeIndex(volume);
         &self.volumes[volume].checkpoints.whole
     }
 
     /// True if the peer has announced that it also has the checkpoint.
     #[must_use]
     pub fn peer_has_checkpoint(&self, volume: usize, id: CheckpointId) -> bool {
+        let volume = VolumeIndex(volume);
         let checkpoints = &self.volumes[volume].checkpoints;
         checkpoints.was_in_step && checkpoints.theirs.contains(&id)
     }
@@ -186,23 +189,24 @@ impl Resource {
     /// The encoded checkpoints to save after `ReleaseDisk` and pass back in `Event::CheckpointsFound`.
     #[must_use]
     pub fn kept_checkpoints(&self, volume: usize) -> Option<Bytes> {
+        let volume = VolumeIndex(volume);
         self.volumes[volume].checkpoints.kept.clone()
     }
 
     /// Issues a disk operation and records the range that it changes. Every operation that changes data must go through
     /// here.
-    pub(in crate::replica) fn ask_disk(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
+    pub(in crate::replica) fn ask_disk(&mut self, volume: VolumeIndex, ticket: Ticket, operation: DiskOperation) {
         if let Some(bytes) = operation.changed_data() {
             self.volumes[volume].checkpoints.mark(&bytes);
             self.volumes[volume].record.note_write();
             self.volumes[volume].store.contents.apply(bytes.start, &operation);
         }
-        self.actions.push(Action::Disk { volume, ticket, operation });
+        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
     /// Marks a range (`None`: everything) as changed in all checkpoints. The disks may differ there without any write,
     /// and the last backup may be from the bad disk.
-    pub(in crate::replica) fn doubt_backups(&mut self, volume: usize, range: Option<SectorRange>) {
+    pub(in crate::replica) fn doubt_backups(&mut self, volume: VolumeIndex, range: Option<SectorRange>) {
         let state = &mut self.volumes[volume];
         let all = 0..state.device_sectors * SECTOR_BYTES;
         state.checkpoints.mark(&range.map_or(all, |range| range.start.byte()..range.end().byte()));
@@ -214,20 +218,20 @@ impl Resource {
             let next = format!("wait-sync {}    (or use the other node)", self.settings.name);
             return Err(Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(next));
         }
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.add_checkpoint(volume, id, Changes::new(self.volumes[volume].device_sectors * SECTOR_BYTES));
         }
         Ok(())
     }
 
     pub(in crate::replica) fn forget_checkpoint(&mut self, id: CheckpointId) {
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.volumes[volume].checkpoints.forget(id);
             self.say_of_checkpoint(volume, id, 0, Says::Forgot);
         }
     }
 
-    fn add_checkpoint(&mut self, volume: usize, id: CheckpointId, changes: Changes) {
+    fn add_checkpoint(&mut self, volume: VolumeIndex, id: CheckpointId, changes: Changes) {
         let whole = &mut self.volumes[volume].checkpoints.whole;
         whole.insert(id, changes);
         let oldest = whole.keys().next().copied().filter(|_| whole.len() > CHECKPOINTS_MAX);
@@ -239,8 +243,8 @@ impl Resource {
     }
 
     /// The peer whose disk equals the local one except for writes in flight, if it supports checkpoints.
-    fn peer_in_step(&self, volume: usize) -> Option<usize> {
-        (0..self.peers.len()).find(|peer| {
+    fn peer_in_step(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+        self.peers.indices().find(|peer| {
             let view = self.view(volume, *peer);
             let are_good = [view.disk, view.pdsk] == [DiskState::UpToDate; 2];
             view.conn == ConnectionState::Connected && are_good && self.has_feature(*peer, Features::WORDS)
@@ -249,14 +253,14 @@ impl Resource {
 
     /// Sends a checkpoint message if the peer is in sync. Otherwise `settle_checkpoints` announces the checkpoints once
     /// it is.
-    fn say_of_checkpoint(&mut self, volume: usize, id: CheckpointId, round: u32, says: Says) {
+    fn say_of_checkpoint(&mut self, volume: VolumeIndex, id: CheckpointId, round: u32, says: Says) {
         if let Some(peer) = self.peer_in_step(volume) {
             self.send(peer, Stream::Data, volume, &Packet::Checkpoint(CheckpointWord { id, round, says }));
         }
     }
 
     /// Announces checkpoints when the peer comes in sync, and starts fetching a missing one. Called after each event.
-    pub(in crate::replica) fn settle_checkpoints(&mut self, volume: usize) {
+    pub(in crate::replica) fn settle_checkpoints(&mut self, volume: VolumeIndex) {
         let Checkpoints { whole, theirs, forgotten, was_in_step, .. } = &self.volumes[volume].checkpoints;
         if whole.is_empty() && theirs.is_empty() && forgotten.is_empty() && !was_in_step {
             return;
@@ -284,7 +288,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_checkpoint_word(&mut self, volume: usize, peer: usize, word: CheckpointWord) {
+    pub(in crate::replica) fn on_checkpoint_word(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        word: CheckpointWord,
+    ) {
         if !self.has_feature(peer, Features::WORDS) {
             return;
         }
@@ -321,7 +330,7 @@ impl Resource {
         }
     }
 
-    fn give_page(&mut self, volume: usize, peer: usize, (id, round): (CheckpointId, u32), from: u64) {
+    fn give_page(&mut self, volume: VolumeIndex, peer: PeerIndex, (id, round): (CheckpointId, u32), from: u64) {
         if self.peers[peer].link().is_some_and(|link| link.reply_bytes > 2 * SERVING_BYTES_MAX) {
             return self.lose_connection(
                 peer,
@@ -329,11 +338,11 @@ impl Resource {
                 "the peer requests checkpoint pages faster than it reads them",
             );
         }
-        if from == 0 && self.checkpoints(volume).contains_key(&id) {
+        if from == 0 && self.checkpoints(volume.0).contains_key(&id) {
             self.volumes[volume].checkpoints.theirs.remove(&id);
             self.mark_differences(volume);
         }
-        let says = match self.checkpoints(volume).get(&id).filter(|_| self.peer_in_step(volume) == Some(peer)) {
+        let says = match self.checkpoints(volume.0).get(&id).filter(|_| self.peer_in_step(volume) == Some(peer)) {
             None => Says::Lacks,
             Some(changes) => match changes.pages(from).next() {
                 Some((number, page)) => Says::Page(number, Box::new(*page)),
@@ -344,7 +353,7 @@ impl Resource {
     }
 
     /// Marks, in all checkpoints, the ranges where this disk may differ from the peer's.
-    fn mark_differences(&mut self, volume: usize) {
+    fn mark_differences(&mut self, volume: VolumeIndex) {
         if Mutant::CheckpointOmitsWritesInFlight.active() || self.peer_in_step(volume).is_none() {
             return;
         }
@@ -354,7 +363,7 @@ impl Resource {
         let received = self.peer_writes.iter().filter(|(_, it)| it.volume == volume);
         let unwritten = own.map(|(_, it)| it.range).chain(received.map(|(_, it)| it.range));
         let ranges: Vec<SectorRange> =
-            unwritten.chain(self.out_of_sync_from(volume, Sector(0)).into_iter().flatten()).collect();
+            unwritten.chain(self.out_of_sync_from(volume.0, Sector(0)).into_iter().flatten()).collect();
         ranges
             .iter()
             .for_each(|range| self.volumes[volume].checkpoints.mark(&(range.start.byte()..range.end().byte())));

@@ -18,6 +18,7 @@ use crate::model::units::SECTOR_BYTES;
 use crate::replica::Resource;
 use crate::replica::action::DiskOperation;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::Features;
 use crate::wire::packet::Sizes;
 
@@ -88,14 +89,14 @@ fn too_small(sentence: String, next: String) -> Refusal {
 }
 
 impl Resource {
-    fn volume_name(&self, volume: usize) -> String {
+    fn volume_name(&self, volume: VolumeIndex) -> String {
         format!("{}/{}", self.settings.name, self.volumes[volume].settings.number)
     }
 
     /// Checks the `size` option against a disk that is being attached with room for so many sectors.
     pub(in crate::replica) fn check_contents_at_attach(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         superblock: &Superblock,
         room: u64,
     ) -> Result<(), Refusal> {
@@ -115,7 +116,11 @@ impl Resource {
     }
 
     /// Checks a `resize` without `--force` that was given on this node.
-    pub(in crate::replica) fn check_contents_for_resize(&self, volume: usize, sectors: u64) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_contents_for_resize(
+        &self,
+        volume: VolumeIndex,
+        sectors: u64,
+    ) -> Result<(), Refusal> {
         let (state, target) = (&self.volumes[volume], self.volume_name(volume));
         if sectors >= state.device_sectors || state.store.contents.head.is_none() {
             return Ok(());
@@ -133,20 +138,20 @@ impl Resource {
         ))
     }
 
-    fn peer_with_newer_contents(&self, volume: usize) -> Option<usize> {
+    fn peer_with_newer_contents(&self, volume: VolumeIndex) -> Option<PeerIndex> {
         let is_current = self.volumes[volume].disk_state == DiskState::UpToDate;
-        (0..self.peers.len()).find(|peer| !is_current && self.view(volume, *peer).pdsk == DiskState::UpToDate)
+        self.peers.indices().find(|peer| !is_current && self.view(volume, *peer).pdsk == DiskState::UpToDate)
     }
 
     /// The flag that tells the peer that our request to resize needs no check.
-    pub(in crate::replica) fn contents_checked_flag(&self, volume: usize, peer: usize, force: bool) -> u16 {
+    pub(in crate::replica) fn contents_checked_flag(&self, volume: VolumeIndex, peer: PeerIndex, force: bool) -> u16 {
         let is_checked = force || self.volumes[volume].store.contents.head.is_some();
         if is_checked && self.has_feature(peer, Features::WORDS) { CONTENTS_CHECKED } else { 0 }
     }
 
     /// The reason to leave a peer that asks for a shrink without having checked the contents: a kernel or an older release.
     /// The protocol has no way to decline, and the peer may have shrunk already.
-    pub(in crate::replica) fn reason_to_refuse_peer_size(&self, volume: usize, theirs: &Sizes) -> Option<String> {
+    pub(in crate::replica) fn reason_to_refuse_peer_size(&self, volume: VolumeIndex, theirs: &Sizes) -> Option<String> {
         let state = &self.volumes[volume];
         let is_new_limit = theirs.u_size > 0 && theirs.u_size != state.user_sectors;
         if !is_new_limit || theirs.flags & CONTENTS_CHECKED != 0 || state.disk_state < DiskState::Outdated {
@@ -160,6 +165,7 @@ impl Resource {
 
     /// Describes contents that reach past the end of the volume.
     pub(crate) fn contents_past_end(&self, volume: usize) -> Option<String> {
+        let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         if !state.has_disk() || self.peer_with_newer_contents(volume).is_some() {
             return None;
@@ -170,14 +176,14 @@ impl Resource {
     }
 
     /// Whether a new disk's contents keep it from being promoted.
-    pub(in crate::replica) fn cuts_contents_of_new_disk(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn cuts_contents_of_new_disk(&self, volume: VolumeIndex) -> bool {
         self.check_contents_for_promotion(volume).is_err()
     }
 
     /// Refuses the first promotion of a disk whose contents do not fit into the size that was agreed on.
-    pub(in crate::replica) fn check_contents_for_promotion(&self, volume: usize) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_contents_for_promotion(&self, volume: VolumeIndex) -> Result<(), Refusal> {
         let room = self.volumes[volume].store.contents.room_when_new;
-        let Some((room, fact)) = room.and_then(|room| Some((room, self.contents_past_end(volume)?))) else {
+        let Some((room, fact)) = room.and_then(|room| Some((room, self.contents_past_end(volume.0)?))) else {
             return Ok(());
         };
         Err(too_small(

@@ -9,6 +9,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::Local;
 use crate::replica::resync::Side;
 use crate::replica::settings::OnIoError;
@@ -81,7 +82,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn volume_of_pending(&self, pending: &Pending) -> usize {
+    pub(in crate::replica) fn volume_of_pending(&self, pending: &Pending) -> VolumeIndex {
         match pending {
             Pending::Attach(volume)
             | Pending::Superblock(volume)
@@ -111,9 +112,9 @@ impl Resource {
     /// Runs `then` after a successful metadata write. A failed one fails the disk, regardless of `on-io-error`.
     pub(in crate::replica) fn on_metadata(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         done: Result<(), DiskError>,
-        then: impl FnOnce(&mut Self, usize),
+        then: impl FnOnce(&mut Self, VolumeIndex),
     ) {
         match done {
             Ok(()) => then(self, volume),
@@ -126,14 +127,14 @@ impl Resource {
     }
 
     /// Fails a disk that may have lost writes which it had completed.
-    pub(in crate::replica) fn fail_disk_with_lost_writes(&mut self, volume: usize) {
+    pub(in crate::replica) fn fail_disk_with_lost_writes(&mut self, volume: VolumeIndex) {
         self.doubt_cached_writes(volume);
         self.doubt_unflushed(volume);
         self.fail_disk(volume);
     }
 
     /// Handles a failed data operation on the local disk.
-    pub(in crate::replica) fn on_data_error(&mut self, volume: usize, error: &DiskError, attempt: Attempt) {
+    pub(in crate::replica) fn on_data_error(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
         let mut doubtful = Vec::new();
         if attempt == Attempt::Flush {
             self.doubt_cached_writes(volume);
@@ -149,8 +150,8 @@ impl Resource {
     /// Records that a failed flush may have lost acknowledged writes. If this is the only replica it keeps serving, now
     /// or after a reattach, and later successful flushes must not hide the loss. If the peer has good data, this disk
     /// is outdated and does not serve without it.
-    fn doubt_cached_writes(&mut self, volume: usize) {
-        let is_alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
+    fn doubt_cached_writes(&mut self, volume: VolumeIndex) {
+        let is_alone = !self.peers.indices().any(|peer| self.is_good_there(volume, peer));
         let state = &mut self.volumes[volume];
         if self.role != Role::Primary || state.writes_flushed >= state.writes_cached {
             return;
@@ -167,7 +168,7 @@ impl Resource {
     /// Marks everything that may have been written since the last flush as out of sync. Linux reports a writeback error
     /// once, and the next flush succeeds without the data. Returns the peers to reconnect: those whose writes a later
     /// flush must not confirm, and those that are Behind, which learn of these marks only in a handshake.
-    fn doubt_unflushed(&mut self, volume: usize) -> Vec<usize> {
+    fn doubt_unflushed(&mut self, volume: VolumeIndex) -> Vec<PeerIndex> {
         // This disk can no longer justify a reply to these writes. Those that the peer has not confirmed must be
         // retransmitted, even if this disk returns before the connection ends.
         let cached = self.writes.iter_mut().map(|(_, write)| write);
@@ -179,25 +180,26 @@ impl Resource {
             disk.mark_extents(extents);
             disk.writer.may_have_lost = true;
         }
-        let sends = |peer: &usize| {
+        let sends = |peer: &PeerIndex| {
             let resync = self.peers[*peer].volumes[volume].resync.as_ref();
             !self.peers[*peer].receive.is_idle() || resync.is_some_and(|resync| matches!(resync.side, Side::Target(_)))
         };
-        (0..self.peers.len())
+        self.peers
+            .indices()
             .filter(|peer| sends(peer) || self.view(volume, *peer).conn == ConnectionState::Ahead)
             .collect()
     }
 
-    fn apply_error_policy(&mut self, volume: usize, error: &DiskError, attempt: Attempt) {
+    fn apply_error_policy(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Error, format!("volume {number}: local {error}"));
-        let source = (0..self.peers.len()).any(|peer| {
+        let source = self.peers.indices().any(|peer| {
             use ConnectionState as C;
             let conn = self.view(volume, peer).conn;
             matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS)
                 || self.is_asked_to_give_up(volume, peer)
         });
-        let alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
+        let alone = !self.peers.indices().any(|peer| self.is_good_there(volume, peer));
         let is_current = self.volumes[volume].disk_state == DiskState::UpToDate;
         match self.volumes[volume].settings.on_io_error {
             OnIoError::Detach | OnIoError::CallHandler => self.fail_disk(volume),
@@ -218,7 +220,7 @@ impl Resource {
     }
 
     /// Fails the disk immediately. Operations in flight on it still complete normally.
-    pub(in crate::replica) fn fail_disk(&mut self, volume: usize) {
+    pub(in crate::replica) fn fail_disk(&mut self, volume: VolumeIndex) {
         if let Some(attach) = self.volumes[volume].attach.take() {
             let refusal = crate::replica::admin::refusal::Refusal::configuration(
                 crate::control::refusal::ConfigurationRefusal::MetadataUnreadable,
@@ -236,8 +238,8 @@ impl Resource {
         let is_new = self.volumes[volume].disk_state != DiskState::Failed;
         // Writes that were acknowledged may be lost with the disk's cache, so their epochs must stay unconfirmed. Failing the writes
         // that still wait for the disk can end such an epoch.
-        let has_open_epoch = |peer: &usize| (is_new || was_closing) && !self.peers[*peer].receive.is_idle();
-        let unconfirmed: Vec<usize> = (0..self.peers.len()).filter(has_open_epoch).collect();
+        let has_open_epoch = |peer: &PeerIndex| (is_new || was_closing) && !self.peers[*peer].receive.is_idle();
+        let unconfirmed: Vec<PeerIndex> = self.peers.indices().filter(has_open_epoch).collect();
         unconfirmed.iter().for_each(|peer| self.peers[*peer].receive.withhold_acks(true));
         if is_new {
             if self.volumes[volume].settings.on_io_error == OnIoError::CallHandler {
@@ -255,8 +257,8 @@ impl Resource {
     }
 
     /// Aborts or resumes all work that waited for a disk that has just failed.
-    pub(in crate::replica) fn on_disk_failed(&mut self, volume: usize) {
-        for peer in 0..self.peers.len() {
+    pub(in crate::replica) fn on_disk_failed(&mut self, volume: VolumeIndex) {
+        for peer in self.peers.indices() {
             self.give_up_resync(volume, peer);
         }
         self.abandon_resize(volume);
@@ -266,7 +268,7 @@ impl Resource {
     }
 
     /// Aborts or resumes all work that still depended on a disk that is now closed.
-    pub(in crate::replica) fn on_disk_released(&mut self, volume: usize) {
+    pub(in crate::replica) fn on_disk_released(&mut self, volume: VolumeIndex) {
         self.promotion_lost_disk(volume);
         self.abandon_activity(volume);
         self.release_frozen(volume);

@@ -35,6 +35,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::event::{DeviceFacts, DiskError, RememberedSizes};
+use crate::replica::index::VolumeIndex;
 use crate::replica::volume::{Disk, Pending};
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
@@ -137,7 +138,7 @@ pub(in crate::replica) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place
 
 impl Resource {
     /// Starts moving the metadata to `layout`. Ends in `place_is_settled` or `move_failed`.
-    pub(in crate::replica) fn begin_move(&mut self, volume: usize, facts: DeviceFacts, layout: Layout) {
+    pub(in crate::replica) fn begin_move(&mut self, volume: VolumeIndex, facts: DeviceFacts, layout: Layout) {
         let number = self.volumes[volume].settings.number;
         let disk = self.volumes[volume].disk.as_mut().expect("whose metadata moves");
         let (old_superblock, room) = (disk.layout.superblock, disk.room());
@@ -152,7 +153,7 @@ impl Resource {
     }
 
     /// Runs the last steps of a move that a crash interrupted.
-    pub(in crate::replica) fn finish_earlier_move(&mut self, volume: usize, old_superblock: u64) {
+    pub(in crate::replica) fn finish_earlier_move(&mut self, volume: VolumeIndex, old_superblock: u64) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
         let moving =
@@ -162,7 +163,7 @@ impl Resource {
     }
 
     /// Records the metadata's location when it is already in the right place and only the record is outdated.
-    pub(in crate::replica) fn remember_place(&mut self, volume: usize) {
+    pub(in crate::replica) fn remember_place(&mut self, volume: VolumeIndex) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
         let moving = Move {
@@ -178,7 +179,7 @@ impl Resource {
     }
 
     /// Advances a waiting move, which starts once no metadata write is in flight.
-    pub(in crate::replica) fn settle_move(&mut self, volume: usize) {
+    pub(in crate::replica) fn settle_move(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if disk.writer.moving.as_ref().is_some_and(|moving| matches!(moving.step, Step::Announcing)) {
             return self.write_unnamed_superblock(volume);
@@ -195,7 +196,7 @@ impl Resource {
     }
 
     /// Cancels a move that has not started. Returns true if one has started, so that the close must wait for it.
-    pub(in crate::replica) fn close_waits_for_move(&mut self, volume: usize) -> bool {
+    pub(in crate::replica) fn close_waits_for_move(&mut self, volume: VolumeIndex) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
         if disk.writer.moving.as_ref().is_some_and(|moving| matches!(moving.step, Step::Waiting)) {
             disk.writer.moving = None;
@@ -203,21 +204,21 @@ impl Resource {
         disk.writer.moving.is_some()
     }
 
-    fn blank(&mut self, volume: usize, offset: u64) {
+    fn blank(&mut self, volume: VolumeIndex, offset: u64) {
         let payload = Bytes::from_static(&[0; METADATA_BLOCK_BYTES]);
         self.metadata_write(volume, offset, payload, true, Pending::Move(volume));
     }
 
-    fn remember(&mut self, volume: usize, sizes: RememberedSizes) {
+    fn remember(&mut self, volume: VolumeIndex, sizes: RememberedSizes) {
         let ticket = self.ticket(Pending::Move(volume));
         // This is not a disk operation, so `disk-timeout` does not apply.
         self.pending[ticket.0 as usize].since = None;
         self.volumes[volume].in_flight += 1;
-        self.actions.push(Action::Remember { volume, ticket, sizes });
+        self.actions.push(Action::Remember { volume: volume.0, ticket, sizes });
     }
 
     /// Handles the I/O completion of one step of the move.
-    pub(in crate::replica) fn on_move_io(&mut self, volume: usize, result: Result<Bytes, DiskError>) {
+    pub(in crate::replica) fn on_move_io(&mut self, volume: VolumeIndex, result: Result<Bytes, DiskError>) {
         let is_failed = self.volumes[volume].disk_state == DiskState::Failed;
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if is_failed && disk.closing.is_none() {
@@ -241,7 +242,7 @@ impl Resource {
         }
     }
 
-    fn take_step(&mut self, volume: usize, bytes: Bytes) {
+    fn take_step(&mut self, volume: VolumeIndex, bytes: Bytes) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let old_bytes = disk.facts.data_bytes;
         let Some(moving) = disk.writer.moving.as_mut() else { return };
@@ -282,7 +283,7 @@ impl Resource {
     }
 
     /// Starts step 4, the copy of the log and bitmap. Repeated if a flush fails during it.
-    fn begin_copy(&mut self, volume: usize) {
+    fn begin_copy(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let Some(moving) = disk.writer.moving.as_mut() else { return };
         (moving.step, disk.writer.may_have_lost) = (Step::ReadLog, false);
@@ -292,7 +293,7 @@ impl Resource {
 
     /// Writes the next chunk of the in-memory bitmap to the new location. Pages that change afterwards become dirty
     /// again.
-    fn write_moved_pages(&mut self, volume: usize, first: usize) {
+    fn write_moved_pages(&mut self, volume: VolumeIndex, first: usize) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let end = (first + PAGES_PER_WRITE).min(disk.bitmap.page_count());
         if first >= end {
@@ -309,7 +310,7 @@ impl Resource {
         self.metadata_write(volume, offset, bytes.into(), false, Pending::Move(volume));
     }
 
-    fn write_unnamed_superblock(&mut self, volume: usize) {
+    fn write_unnamed_superblock(&mut self, volume: VolumeIndex) {
         let is_announced = self.snapshot_knows_superblock(volume);
         let record = self.volumes[volume].record.record();
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -338,14 +339,14 @@ impl Resource {
         self.metadata_write(volume, offset, Bytes::copy_from_slice(&unnamed), true, Pending::Move(volume));
     }
 
-    fn end_move(&mut self, volume: usize) {
+    fn end_move(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.moving = None;
         self.stirred = true;
         self.place_is_settled(volume);
     }
 
-    fn move_failed(&mut self, volume: usize, error: &DiskError) {
+    fn move_failed(&mut self, volume: VolumeIndex, error: &DiskError) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.moving = None;
         self.stirred = true;

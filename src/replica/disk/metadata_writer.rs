@@ -29,6 +29,7 @@ use crate::model::state::DiskState;
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::volume::{Disk, Pending, WRITE_BACK_INTERVAL};
 
 /// The most adjacent bitmap pages in one write: 256 KiB, which every disk accepts as one request.
@@ -54,17 +55,17 @@ pub(in crate::replica) enum Then {
     /// The role Secondary is durable.
     Demoted,
     /// The source's bitmap is written: start the resync to this peer.
-    SourcePages(usize),
+    SourcePages(PeerIndex),
     /// The resync UUID is durable on the source: send it to the target.
-    SourceReady(usize),
+    SourceReady(PeerIndex),
     /// The target's cleared bits are written: write the common generation.
-    TargetPagesFinal(usize),
+    TargetPagesFinal(PeerIndex),
     /// The target's bitmap is written: adopt the resync UUID.
-    TargetPages(usize),
+    TargetPages(PeerIndex),
     /// The target's superblock has the resync UUID: the source's writes may begin.
-    TargetReady(usize),
+    TargetReady(PeerIndex),
     /// The target's data, bitmap and generation are final: notify the peer.
-    TargetFinished(usize),
+    TargetFinished(PeerIndex),
     /// The bitmap is written: continue the clean close, or the attach.
     ClosePages,
     /// The clean superblock is written: release the disk.
@@ -186,7 +187,7 @@ impl MetadataWriter {
 
     /// Drops the continuations of an aborted resync with this peer. They must not start the next one, which has another
     /// UUID and must merge bitmaps first.
-    pub(in crate::replica) fn forget_resync(&mut self, peer: usize) {
+    pub(in crate::replica) fn forget_resync(&mut self, peer: PeerIndex) {
         let stale =
             [Then::SourcePages(peer), Then::SourceReady(peer), Then::TargetPages(peer), Then::TargetReady(peer)];
         self.page_waiters.retain(|(_, then)| !stale.contains(then));
@@ -319,13 +320,13 @@ fn encode_record(plan: &Plan) -> Bytes {
 impl Resource {
     /// Starts every metadata write that may start, and runs the continuations that are due.
     #[inline]
-    pub(in crate::replica) fn settle_disk(&mut self, volume: usize) {
+    pub(in crate::replica) fn settle_disk(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.writer.has_work() || !disk.log.is_content()) {
             self.advance_metadata(volume);
         }
     }
 
-    fn advance_metadata(&mut self, volume: usize) {
+    fn advance_metadata(&mut self, volume: VolumeIndex) {
         self.settle_move(volume);
         self.begin_superblock(volume);
         self.begin_record(volume);
@@ -336,7 +337,7 @@ impl Resource {
 
     pub(in crate::replica) fn metadata_write(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         offset: u64,
         payload: Bytes,
         stable: bool,
@@ -346,10 +347,10 @@ impl Resource {
         self.volumes[volume].in_flight += 1;
         let preflush = stable && !Mutant::MetadataWithoutPreflush.active();
         let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush, fua: stable };
-        self.actions.push(Action::Disk { volume, ticket, operation });
+        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
-    fn begin_superblock(&mut self, volume: usize) {
+    fn begin_superblock(&mut self, volume: VolumeIndex) {
         let flushes = self.volumes[volume].flushes_metadata();
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if disk.writer.writing.is_some() || disk.writer.wanted == disk.writer.durable || disk.writer.is_held() {
@@ -368,7 +369,7 @@ impl Resource {
         self.metadata_write(volume, offset, bytes, flushes, Pending::Superblock(volume));
     }
 
-    pub(in crate::replica) fn on_superblock_written(&mut self, volume: usize) {
+    pub(in crate::replica) fn on_superblock_written(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let version = disk.writer.writing.take().expect("one superblock write is in flight");
         disk.writer.durable = version;
@@ -377,7 +378,7 @@ impl Resource {
         self.open_gates(volume);
     }
 
-    fn finish_superblock_waiters(&mut self, volume: usize) {
+    fn finish_superblock_waiters(&mut self, volume: VolumeIndex) {
         while let Some(disk) = self.volumes[volume].disk.as_mut() {
             let writer = &mut disk.writer;
             let Some(index) = writer.superblock_waiters.iter().position(|(version, _)| *version <= writer.durable)
@@ -389,7 +390,7 @@ impl Resource {
         }
     }
 
-    fn begin_record(&mut self, volume: usize) {
+    fn begin_record(&mut self, volume: VolumeIndex) {
         let flushes = self.volumes[volume].flushes_metadata() && !Mutant::ActivityRecordNotFlushed.active();
         let Some(disk) = self.volumes[volume].usable_disk() else { return };
         if disk.writer.record.is_none() {
@@ -410,7 +411,7 @@ impl Resource {
         self.metadata_write(volume, offset, payload, flushes, Pending::ActivityRecord(volume));
     }
 
-    pub(in crate::replica) fn on_record_written(&mut self, volume: usize) {
+    pub(in crate::replica) fn on_record_written(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.record = None;
         let mut admitted = Vec::new();
@@ -421,7 +422,7 @@ impl Resource {
         }
     }
 
-    fn begin_pages(&mut self, volume: usize) {
+    fn begin_pages(&mut self, volume: VolumeIndex) {
         loop {
             let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
             // Skip pages beyond the end of a device that has shrunk.
@@ -441,7 +442,7 @@ impl Resource {
         }
     }
 
-    fn write_pages(&mut self, volume: usize, run: Vec<usize>) {
+    fn write_pages(&mut self, volume: VolumeIndex, run: Vec<usize>) {
         let disk = self.volumes[volume].disk.as_mut().expect("the caller has seen it");
         disk.writer.submissions += 1;
         let number = disk.writer.submissions;
@@ -458,7 +459,7 @@ impl Resource {
         self.metadata_write(volume, offset, bytes.into(), false, Pending::BitmapPages(volume, run));
     }
 
-    pub(in crate::replica) fn on_pages_written(&mut self, volume: usize, pages: &[usize]) {
+    pub(in crate::replica) fn on_pages_written(&mut self, volume: VolumeIndex, pages: &[usize]) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let writer = &mut disk.writer;
         writer.page_writes -= 1;
@@ -473,7 +474,7 @@ impl Resource {
         }
     }
 
-    fn finish_page_waiters(&mut self, volume: usize) {
+    fn finish_page_waiters(&mut self, volume: VolumeIndex) {
         while let Some(disk) = self.volumes[volume].disk.as_mut() {
             if disk.writer.is_held() {
                 // Pages written to the new location count only once that location is valid.
@@ -488,7 +489,7 @@ impl Resource {
     }
 
     /// Writes dirty bitmap pages periodically, so that a crash loses little of a resync's progress.
-    pub(in crate::replica) fn on_write_back_timer(&mut self, volume: usize) {
+    pub(in crate::replica) fn on_write_back_timer(&mut self, volume: VolumeIndex) {
         let now = self.now;
         let state = &mut self.volumes[volume];
         if state.write_back_at.is_none_or(|at| at > now) {
@@ -503,7 +504,7 @@ impl Resource {
 
     /// Updates the superblock's flags from the state and schedules its write. Returns its version, or `None` without a
     /// disk.
-    pub(in crate::replica) fn superblock_changed(&mut self, volume: usize) -> Option<u64> {
+    pub(in crate::replica) fn superblock_changed(&mut self, volume: VolumeIndex) -> Option<u64> {
         self.stirred = true;
         let begins = self.refresh_flags(volume);
         let writer = &mut self.volumes[volume].disk.as_mut()?.writer;
@@ -516,7 +517,7 @@ impl Resource {
 
     /// Makes sure that PRIMARY_IND is set before a diskless Primary writes here. The flags of a Negotiating disk do not
     /// track its state yet.
-    pub(in crate::replica) fn let_log_count(&mut self, volume: usize) {
+    pub(in crate::replica) fn let_log_count(&mut self, volume: VolumeIndex) {
         let state = &self.volumes[volume];
         let counts = state.disk.as_ref().is_some_and(|disk| disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND));
         if !counts && state.disk_state == DiskState::Negotiating {
@@ -540,7 +541,7 @@ impl Resource {
         }
     }
 
-    fn continue_with(&mut self, volume: usize, then: Then) {
+    fn continue_with(&mut self, volume: VolumeIndex, then: Then) {
         self.stirred = true;
         match then {
             Then::Answer(id) => self.answer(id, Ok(())),
@@ -569,7 +570,7 @@ impl Resource {
     /// Recomputes the superblock's flags from the state (drbd-metadata: "Flags: when set, when cleared").
     ///
     /// Returns true if this newly sets PRIMARY_IND.
-    fn refresh_flags(&mut self, volume: usize) -> bool {
+    fn refresh_flags(&mut self, volume: VolumeIndex) -> bool {
         let facts = self.flag_facts(volume);
         let state = self.volumes[volume].disk_state;
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
@@ -598,7 +599,7 @@ impl Resource {
         primary && !was_primary
     }
 
-    fn role_is_over(&mut self, volume: usize, number: u64) {
+    fn role_is_over(&mut self, volume: VolumeIndex, number: u64) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if disk.writer.role_over == RoleOver::Waiting && disk.writer.role_overs == number {
             disk.writer.role_over = RoleOver::Done;

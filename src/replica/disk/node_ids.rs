@@ -10,15 +10,17 @@ use crate::model::ids::NodeId;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::VolumeIndex;
 
 impl Resource {
     /// Lets the next attach of this volume take over a disk that carries the peer's node id.
     pub(crate) fn permit_node_id_swap(&mut self, volume: usize) {
+        let volume = VolumeIndex(volume);
         self.volumes[volume].may_swap_node_ids = true;
     }
 
     /// Renumbers a superblock that has just been read, if that is permitted and needed. The attach writes it back.
-    pub(in crate::replica) fn swap_node_ids(&mut self, volume: usize, superblock: &mut Superblock) {
+    pub(in crate::replica) fn swap_node_ids(&mut self, volume: VolumeIndex, superblock: &mut Superblock) {
         let own = self.settings.node_id;
         let [peer] = &self.settings.peers[..] else { return };
         let other = peer.node_id;

@@ -22,6 +22,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// What the disk that is being attached should be.
 #[derive(Clone, Debug)]
@@ -92,7 +93,7 @@ impl Ownership {
 
 impl Resource {
     /// Notes the label of a block that was read as the superblock of a device with this size.
-    pub(in crate::replica) fn note_label(&mut self, volume: usize, device_bytes: u64, block: &[u8]) {
+    pub(in crate::replica) fn note_label(&mut self, volume: VolumeIndex, device_bytes: u64, block: &[u8]) {
         if let Some(ownership) = self.volumes[volume].store.ownership.as_mut() {
             ownership.found.extend(Label::decode(block).map(|label| (device_bytes, label)));
         }
@@ -101,7 +102,7 @@ impl Resource {
     /// Judges the label of the superblock that is going to be used. Nothing has been written to the disk yet.
     pub(in crate::replica) fn check_owner(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         device_bytes: u64,
         superblock: &mut Superblock,
     ) -> Result<(), Refusal> {
@@ -152,15 +153,18 @@ impl Resource {
 
     /// The superblock as it is written to the disk. An unlabelled disk may be another volume's, so it gets the label
     /// only when it is in use as this one.
-    pub(in crate::replica) fn labelled_superblock(&mut self, volume: usize) -> Option<[u8; METADATA_BLOCK_BYTES]> {
-        let is_compared = |peer: usize| {
+    pub(in crate::replica) fn labelled_superblock(
+        &mut self,
+        volume: VolumeIndex,
+    ) -> Option<[u8; METADATA_BLOCK_BYTES]> {
+        let is_compared = |peer: PeerIndex| {
             let view = self.view(volume, peer);
             view.conn >= ConnectionState::Connected
                 && view.pdsk > DiskState::Negotiating
                 && view.pdsk != DiskState::Unknown
         };
         let is_in_use = self.volumes[volume].disk_state > DiskState::Negotiating
-            && (self.role == Role::Primary || (0..self.peers.len()).any(is_compared));
+            && (self.role == Role::Primary || self.peers.indices().any(is_compared));
         let state = &mut self.volumes[volume];
         let mut block = state.disk.as_ref()?.superblock.encode();
         if let Some(ownership) = state.store.ownership.as_mut() {
@@ -174,6 +178,7 @@ impl Resource {
 
     /// The owner to record for the volume's minor, once, if an attach has changed it.
     pub(crate) fn take_owner_to_record(&mut self, volume: usize) -> Option<Owner> {
+        let volume = VolumeIndex(volume);
         let state = &mut self.volumes[volume];
         let is_attached = state.has_disk();
         let expected = &mut state.store.ownership.as_mut().filter(|_| is_attached)?.expected;
@@ -183,7 +188,7 @@ impl Resource {
 
     /// Notes after a refused handshake if the two disks share no generation. DRBD's rules call that a split brain when both
     /// histories have an empty entry.
-    pub(in crate::replica) fn note_if_unrelated(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn note_if_unrelated(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some((own, theirs)) = self.own_tuple(volume, peer).zip(self.peer_tuple(volume, peer)) else { return };
         let [own, theirs] = [own, theirs].map(|it| [it.current, it.bitmap, it.history[0], it.history[1]]);
         let is_unrelated = !own.iter().any(|id| !id.is_none() && theirs.iter().any(|other| other.same_as(*id)));
@@ -193,14 +198,18 @@ impl Resource {
     }
 
     /// Notes that the disk does not fit the peer's, which casts doubt on it as long as it has no label.
-    pub(in crate::replica) fn note_mismatch_with_peer(&mut self, volume: usize) {
+    pub(in crate::replica) fn note_mismatch_with_peer(&mut self, volume: VolumeIndex) {
         if let Some(ownership) = self.volumes[volume].store.ownership.as_mut() {
             ownership.mismatches_peer = true;
         }
     }
 
     /// Refuses to promote an unlabelled disk that does not fit the peer's: it may be another volume's.
-    pub(in crate::replica) fn check_owner_for_promotion(&self, volume: usize, force: bool) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_owner_for_promotion(
+        &self,
+        volume: VolumeIndex,
+        force: bool,
+    ) -> Result<(), Refusal> {
         let state = &self.volumes[volume];
         let is_suspect = |ownership: &Ownership| ownership.mismatches_peer && !ownership.is_confirmed;
         if force || !state.has_disk() || !state.store.ownership.as_ref().is_some_and(is_suspect) {

@@ -26,6 +26,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::event::DeviceFacts;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::state::View;
 use crate::replica::volume::{Disk, Volume};
 use crate::wire::framing::Features;
@@ -71,7 +72,7 @@ enum Stage {
     /// Measuring the local devices and moving the local metadata.
     Measuring,
     /// Waiting for this peer's P_SIZES.
-    Asking(usize),
+    Asking(PeerIndex),
     /// Both nodes have changed their size, and the local change is being made durable.
     Settling,
 }
@@ -82,9 +83,9 @@ pub(in crate::replica) struct SizeChange {
     /// The durable size in sectors. I/O beyond it waits.
     before: u64,
     /// The peers to send P_SIZES to once the size is durable, each with its flags.
-    tell: Vec<(usize, u16)>,
+    tell: Vec<(PeerIndex, u16)>,
     /// The peer to resync the added space to once the size is durable.
-    sync: Option<usize>,
+    sync: Option<PeerIndex>,
 }
 
 impl Disk {
@@ -108,7 +109,7 @@ pub(in crate::replica) fn stricter(one: u64, other: u64) -> u64 {
 
 /// A resize requested by the local operator.
 impl Resource {
-    pub(in crate::replica) fn resize(&mut self, id: CommandId, volume: usize, wanted: Wanted) {
+    pub(in crate::replica) fn resize(&mut self, id: CommandId, volume: VolumeIndex, wanted: Wanted) {
         let force = self.volumes[volume].store.contents.forced_resize.take_if(|forced| *forced == id).is_some();
         if force && self.cuts_contents_of_new_disk(volume) {
             self.volumes[volume].store.contents.accept_size();
@@ -124,7 +125,7 @@ impl Resource {
         self.measure(volume);
     }
 
-    fn may_resize(&self, volume: usize, wanted: Wanted) -> Result<(), Refusal> {
+    fn may_resize(&self, volume: VolumeIndex, wanted: Wanted) -> Result<(), Refusal> {
         use ConfigurationRefusal as C;
         let state = &self.volumes[volume];
         let (name, number) = (&self.settings.name, state.settings.number);
@@ -132,7 +133,7 @@ impl Resource {
         if state.resize.is_some() || state.size_change.is_some() {
             return transient("another resize is in progress; try again");
         }
-        if state.attach.is_some() || (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
+        if state.attach.is_some() || self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
             return transient("the disk is being attached, or compared with the peer's; try again");
         }
         if !state.has_disk() {
@@ -143,7 +144,7 @@ impl Resource {
             let sentence = format!("a size of {} sectors is too small: the minimum is 8", wanted.sectors.unwrap_or(0));
             return Err(Refusal::configuration(C::InvalidRequest, sentence));
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.conn > ConnectionState::Connected {
                 let sentence = format!("{}; volume {number} is {}", C::ResizeDuringResync.text(), view.conn);
@@ -169,12 +170,12 @@ impl Resource {
         Ok(())
     }
 
-    fn measure(&mut self, volume: usize) {
-        self.actions.push(Action::Measure { volume });
+    fn measure(&mut self, volume: VolumeIndex) {
+        self.actions.push(Action::Measure { volume: volume.0 });
     }
 
     /// Continues the local operator's resize once the devices are measured and the metadata is in place.
-    fn resize_here(&mut self, volume: usize) {
+    fn resize_here(&mut self, volume: VolumeIndex) {
         let Some(Resize { wanted, force, .. }) = self.volumes[volume].resize else { return };
         // Check again: the state may have changed while the metadata moved.
         let resize = self.volumes[volume].resize.take();
@@ -188,7 +189,7 @@ impl Resource {
             Ok(sectors) => sectors,
             Err(refusal) => return self.answer_resize(volume, Err(refusal)),
         };
-        let peer = (0..self.peers.len()).find(|peer| self.view(volume, *peer).conn == ConnectionState::Connected);
+        let peer = self.peers.indices().find(|peer| self.view(volume, *peer).conn == ConnectionState::Connected);
         let state = &mut self.volumes[volume];
         let limit_before = state.is_shrinking(sectors).then_some(state.user_sectors);
         if let Some(resize) = state.resize.as_mut() {
@@ -208,7 +209,7 @@ impl Resource {
     }
 
     /// The new size in sectors as far as this node can determine it, or why the resize is refused.
-    fn target_size(&self, volume: usize, wanted: Wanted) -> Result<u64, Refusal> {
+    fn target_size(&self, volume: VolumeIndex, wanted: Wanted) -> Result<u64, Refusal> {
         use ConfigurationRefusal as C;
         let state = &self.volumes[volume];
         let disk = state.disk.as_ref().expect("seen");
@@ -232,7 +233,7 @@ impl Resource {
             let sentence = format!("{}; its disk has room for {room} sectors", C::ImplicitShrink.text());
             return Err(Refusal::configuration(C::ImplicitShrink, sentence));
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let (view, name) = (self.view(volume, peer), &self.peers[peer].settings.name);
             let grows = sectors > state.device_sectors;
             if view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent {
@@ -251,21 +252,21 @@ impl Resource {
         Ok(sectors)
     }
 
-    fn set_resize_stage(&mut self, volume: usize, stage: Stage) {
+    fn set_resize_stage(&mut self, volume: VolumeIndex, stage: Stage) {
         if let Some(resize) = self.volumes[volume].resize.as_mut() {
             resize.stage = stage;
         }
     }
 
     /// Replies to the resize command once the local size is durable. Both nodes have changed their size by now.
-    fn settle_resize(&mut self, volume: usize) {
+    fn settle_resize(&mut self, volume: VolumeIndex) {
         self.set_resize_stage(volume, Stage::Settling);
         if self.volumes[volume].size_change.is_none() {
             self.conclude_resize(volume);
         }
     }
 
-    fn conclude_resize(&mut self, volume: usize) {
+    fn conclude_resize(&mut self, volume: VolumeIndex) {
         let state = &self.volumes[volume];
         let Some(Resize { wanted, stage: Stage::Settling, .. }) = state.resize else { return };
         let (limit, size) = (wanted.limit(), state.device_sectors);
@@ -286,7 +287,7 @@ impl Resource {
         self.answer_resize(volume, result);
     }
 
-    fn answer_resize(&mut self, volume: usize, result: Result<(), Refusal>) {
+    fn answer_resize(&mut self, volume: VolumeIndex, result: Result<(), Refusal>) {
         if let Some(resize) = self.volumes[volume].resize.take() {
             self.answer(resize.id, result);
         }
@@ -295,8 +296,8 @@ impl Resource {
     /// Aborts resizes after a disconnect, when the peer's outcome is unknown. If the peer has grown, this node follows
     /// at the next handshake. A handshake never shrinks a good disk unasked, so a lowered limit is reverted: it applies
     /// if the peer has it, and otherwise a Primary that has shrunk grows again.
-    pub(in crate::replica) fn give_up_resizes(&mut self, peer: usize) {
-        for volume in 0..self.volumes.len() {
+    pub(in crate::replica) fn give_up_resizes(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
             let state = &mut self.volumes[volume];
             state.asked_for_room.retain(|(asker, _)| *asker != peer);
             if let Some(limit) = state.limit_before_shrink.take() {
@@ -335,13 +336,13 @@ impl Resource {
     }
 
     /// Fails a resize because the peer lost its disk before reporting its capacity.
-    pub(in crate::replica) fn peer_lacks_disk_to_resize(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn peer_lacks_disk_to_resize(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
             self.answer_resize(volume, Err(self.needs_peer_disk(volume, peer)));
         }
     }
 
-    fn needs_peer_disk(&self, volume: usize, peer: usize) -> Refusal {
+    fn needs_peer_disk(&self, volume: VolumeIndex, peer: PeerIndex) -> Refusal {
         let (name, number) = (&self.peers[peer].settings.name, self.volumes[volume].settings.number);
         let sentence = format!("{name} has no disk for volume {number}, so its maximum size is unknown");
         Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence)
@@ -349,7 +350,7 @@ impl Resource {
     }
 
     /// Aborts any resize of a volume whose disk is gone.
-    pub(in crate::replica) fn abandon_resize(&mut self, volume: usize) {
+    pub(in crate::replica) fn abandon_resize(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         state.asked_for_room.clear();
         state.size_change = None;
@@ -360,7 +361,7 @@ impl Resource {
 
 /// Moving the metadata for a resize.
 impl Resource {
-    pub(in crate::replica) fn on_measured(&mut self, volume: usize, data_bytes: u64, metadata_bytes: u64) {
+    pub(in crate::replica) fn on_measured(&mut self, volume: VolumeIndex, data_bytes: u64, metadata_bytes: u64) {
         let Some(disk) = self.volumes[volume].disk.as_ref().filter(|_| self.volumes[volume].has_disk()) else {
             return;
         };
@@ -381,7 +382,7 @@ impl Resource {
 
     pub(in crate::replica) fn stay_in_place(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         facts: DeviceFacts,
         layout: crate::metadata::layout::Layout,
     ) {
@@ -395,7 +396,7 @@ impl Resource {
     }
 
     /// Continues the attach, peer requests or local resize that waited for the metadata to be in place.
-    pub(in crate::replica) fn place_is_settled(&mut self, volume: usize) {
+    pub(in crate::replica) fn place_is_settled(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].attach.is_some() {
             return self.settle_place(volume);
         }
@@ -409,7 +410,7 @@ impl Resource {
 
     /// Handles metadata that cannot move, so the disk's capacity is unchanged: fails the attach or local resize, and
     /// replies to peers.
-    pub(in crate::replica) fn place_is_refused(&mut self, volume: usize, refusal: Refusal) {
+    pub(in crate::replica) fn place_is_refused(&mut self, volume: VolumeIndex, refusal: Refusal) {
         if self.volumes[volume].attach.is_some() {
             return self.refuse_place(volume, refusal);
         }
@@ -427,7 +428,7 @@ impl Resource {
 /// Size changes received from a connected peer.
 impl Resource {
     /// Handles P_SIZES from a connected peer while this node has a disk. The caller has already stored the packet.
-    pub(in crate::replica) fn on_new_sizes(&mut self, volume: usize, peer: usize, theirs: &Sizes) {
+    pub(in crate::replica) fn on_new_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
         let stage = self.volumes[volume].resize.as_ref().map(|resize| resize.stage);
         let asks = theirs.c_size == 0;
         let is_answer = stage == Some(Stage::Asking(peer)) && !asks;
@@ -474,7 +475,7 @@ impl Resource {
 
     /// Resizes to the largest size that both disks and all limits allow, or ends the connection if that is not possible
     /// now.
-    fn follow_peer(&mut self, volume: usize, peer: usize, flags: u16, most: u64) {
+    fn follow_peer(&mut self, volume: VolumeIndex, peer: PeerIndex, flags: u16, most: u64) {
         let state = &self.volumes[volume];
         let Some(disk) = state.disk.as_ref() else { return };
         let theirs = self.peers[peer].volumes[volume].sizes.as_ref().map_or(0, |sizes| sizes.d_size);
@@ -508,7 +509,7 @@ impl Resource {
         }
     }
 
-    fn answer_for_room(&mut self, volume: usize, peer: usize, flags: u16) {
+    fn answer_for_room(&mut self, volume: VolumeIndex, peer: PeerIndex, flags: u16) {
         if self.view(volume, peer).conn < ConnectionState::Connected {
             return;
         }
@@ -517,7 +518,7 @@ impl Resource {
     }
 
     /// Sends the local size to the peer once it is durable.
-    fn tell_size(&mut self, volume: usize, peer: usize, flags: u16) {
+    fn tell_size(&mut self, volume: VolumeIndex, peer: PeerIndex, flags: u16) {
         match self.volumes[volume].size_change.as_mut() {
             Some(change) => change.tell.push((peer, flags)),
             None => self.send_sizes(volume, peer, None, flags),
@@ -526,7 +527,7 @@ impl Resource {
 
     /// Chooses the source for the resync of added space. The target enters WFSyncUUID at once, since the resync UUID
     /// may arrive at any time.
-    fn plan_sync_of_added(&mut self, volume: usize, peer: usize, flags: u16) {
+    fn plan_sync_of_added(&mut self, volume: VolumeIndex, peer: PeerIndex, flags: u16) {
         let view = self.view(volume, peer);
         if view.conn != ConnectionState::Connected {
             return;
@@ -558,7 +559,7 @@ impl Resource {
 /// Applying a new size.
 impl Resource {
     /// Sets the device's size in memory and starts making it durable. If `differs`, added space is marked out of sync.
-    pub(in crate::replica) fn set_size(&mut self, volume: usize, sectors: u64, differs: bool) {
+    pub(in crate::replica) fn set_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
         let state = &mut self.volumes[volume];
         let before = state.device_sectors;
         if sectors == before || sectors == 0 {
@@ -572,7 +573,7 @@ impl Resource {
     }
 
     /// Applies a new device size to the disk's bitmap and superblock.
-    pub(in crate::replica) fn set_size_of_disk(&mut self, volume: usize, sectors: u64, differs: bool) {
+    pub(in crate::replica) fn set_size_of_disk(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
         let state = &mut self.volumes[volume];
         let Some(disk) = state.disk.as_mut() else { return };
         let durable = disk.superblock.effective_size_sectors;
@@ -597,7 +598,7 @@ impl Resource {
         self.stirred = true;
     }
 
-    pub(in crate::replica) fn size_pages_are_out(&mut self, volume: usize, sectors: u64) {
+    pub(in crate::replica) fn size_pages_are_out(&mut self, volume: VolumeIndex, sectors: u64) {
         if self.volumes[volume].device_sectors != sectors {
             // The size has changed again, and that change has its own continuation.
             return;
@@ -608,7 +609,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn size_is_durable(&mut self, volume: usize, sectors: u64) {
+    pub(in crate::replica) fn size_is_durable(&mut self, volume: VolumeIndex, sectors: u64) {
         if self.volumes[volume].device_sectors != sectors {
             return;
         }
@@ -628,26 +629,26 @@ impl Resource {
     }
 
     /// True if a volume waits for the peer to start the resync of added space.
-    pub(in crate::replica) fn waits_for_added(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn waits_for_added(&self, peer: PeerIndex) -> bool {
         self.peers[peer].volumes.iter().any(|at| at.sync_added && at.conn == ConnectionState::WfSyncUuid)
     }
 
     /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
     /// before it grows would expect this node to be the source.
-    pub(in crate::replica) fn stop_waiting_for_added(&mut self, peer: usize) {
+    pub(in crate::replica) fn stop_waiting_for_added(&mut self, peer: PeerIndex) {
         if self.waits_for_added(peer) {
             self.part_to_rejoin(peer, "this node's role changed while a volume was growing");
         }
     }
 
     /// True if a resync of added space is about to start, although the state is still Connected.
-    pub(in crate::replica) fn is_to_sync_added(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_to_sync_added(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let change = self.volumes[volume].size_change.as_ref();
         self.peers[peer].volumes[volume].sync_added || change.is_some_and(|change| change.sync == Some(peer))
     }
 
     /// True if the range extends beyond the durable size while a resize is being written.
-    pub(in crate::replica) fn is_beyond_durable_end(&self, volume: usize, range: SectorRange) -> bool {
+    pub(in crate::replica) fn is_beyond_durable_end(&self, volume: VolumeIndex, range: SectorRange) -> bool {
         self.volumes[volume].size_change.as_ref().is_some_and(|change| range.end().0 > change.before)
     }
 }

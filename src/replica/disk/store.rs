@@ -15,6 +15,7 @@ use crate::model::time::Instant;
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel};
+use crate::replica::index::VolumeIndex;
 use crate::replica::volume::Volume;
 
 /// An event about a volume's backing stores.
@@ -87,6 +88,7 @@ impl Volume {
 impl Resource {
     /// The entry point for a [`StoreEvent`]; otherwise like [`Resource::handle`].
     pub(crate) fn handle_store(&mut self, now: Instant, volume: usize, event: StoreEvent, actions: &mut Vec<Action>) {
+        let volume = VolumeIndex(volume);
         self.now = now;
         std::mem::swap(&mut self.actions, actions);
         match event {
@@ -100,6 +102,7 @@ impl Resource {
 
     /// The parts of its stores that the volume uses; `None` without a disk. Every change is followed by a metadata write.
     pub(crate) fn store_use(&self, volume: usize) -> Option<StoreUse> {
+        let volume = VolumeIndex(volume);
         let disk = self.volumes[volume].disk.as_ref()?;
         let (layout, sectors) = (&disk.layout, disk.superblock.effective_size_sectors);
         let (data_bytes, metadata_bytes) = match layout.placement {
@@ -114,7 +117,7 @@ impl Resource {
         Some(StoreUse { data_bytes, metadata_bytes, superblock: layout.superblock })
     }
 
-    fn on_store_opened(&mut self, volume: usize, opened: OpenedStore) {
+    fn on_store_opened(&mut self, volume: VolumeIndex, opened: OpenedStore) {
         let OpenedStore { expected, head, data_needs_flushes, metadata_needs_flushes } = opened;
         self.volumes[volume].store = Store {
             ownership: Some(Ownership::new(expected)),
@@ -126,12 +129,12 @@ impl Resource {
     }
 
     /// Fails the disk whatever `on-io-error` says: a truncated file that grows again reads as zeroes without an error.
-    fn on_store_damaged(&mut self, volume: usize, damage: &Damage) {
+    fn on_store_damaged(&mut self, volume: VolumeIndex, damage: &Damage) {
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Error, format!("volume {number}: {}", damage.reason));
         if damage.metadata_is_intact {
             // Otherwise the disk could be attached again as consistent once the file has its old length.
-            (0..self.peers.len()).for_each(|peer| self.need_full_sync(volume, peer));
+            self.peers.indices().for_each(|peer| self.need_full_sync(volume, peer));
             let state = &mut self.volumes[volume];
             if let Some(disk) = state.disk.as_mut() {
                 disk.superblock.flags.remove(DeviceFlags::CONSISTENT);
@@ -144,7 +147,7 @@ impl Resource {
     }
 
     /// Begins the next write of a failed disk that must record its damage. True if it cannot be released yet.
-    pub(in crate::replica) fn release_waits_for_damage_record(&mut self, volume: usize) -> bool {
+    pub(in crate::replica) fn release_waits_for_damage_record(&mut self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         if !state.store.records_damage || state.disk.is_none() {
             return false;

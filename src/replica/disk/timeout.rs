@@ -13,6 +13,7 @@ use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::event::DiskError;
+use crate::replica::index::VolumeIndex;
 use crate::replica::volume::Pending;
 
 impl Resource {
@@ -34,7 +35,7 @@ impl Resource {
         if self.disk_deadline().is_none_or(|at| at > self.now) {
             return;
         }
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             let limit = self.volumes[volume].settings.disk_timeout;
             let is_late = |it: &crate::replica::volume::Ticketed| {
                 self.volume_of_pending(&it.pending) == volume
@@ -55,7 +56,7 @@ impl Resource {
     }
 
     /// Fails the disk and every operation in flight on it, without waiting for their completions.
-    pub(in crate::replica) fn abandon_operations(&mut self, volume: usize, reason: &str) {
+    pub(in crate::replica) fn abandon_operations(&mut self, volume: VolumeIndex, reason: &str) {
         self.fail_disk(volume);
         let error = || DiskError { operation: "operation", offset: 0, bytes: 0, reason: reason.to_owned() };
         for ticket in self.volumes[volume].snapshots.take_held() {

@@ -18,6 +18,7 @@ use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, Role};
 use crate::replica::Resource;
 use crate::replica::action::Action;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::Packet;
 
@@ -181,8 +182,8 @@ impl Resource {
     /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
     pub(in crate::replica) fn on_acquainted(&mut self, expected: Vec<Expectation>) {
         let former = std::mem::replace(&mut self.expected, expected);
-        for peer in 0..self.peers.len() {
-            let own = |all: &[Expectation]| all.get(peer).map(|expected| expected.own.clone());
+        for peer in self.peers.indices() {
+            let own = |all: &[Expectation]| all.get(peer.0).map(|expected| expected.own.clone());
             let has_spoken = self.peers[peer].link().is_some_and(|link| link.phase.is_authenticated());
             if has_spoken && own(&former) != own(&self.expected) {
                 self.introduce(peer);
@@ -192,13 +193,13 @@ impl Resource {
     }
 
     /// True if a connection to the peer may start. Under a cluster manager, that needs the peer's `Expectation`.
-    pub(in crate::replica) fn can_judge(&self, peer: usize) -> bool {
-        !self.door.is_managed() || self.expected.get(peer).is_some()
+    pub(in crate::replica) fn can_judge(&self, peer: PeerIndex) -> bool {
+        !self.door.is_managed() || self.expected.get(peer.0).is_some()
     }
 
     /// Sends this node's cluster handshake, if the peer supports grants.
-    pub(in crate::replica) fn introduce(&mut self, peer: usize) {
-        let own = self.expected.get(peer).map(|expected| expected.own.clone());
+    pub(in crate::replica) fn introduce(&mut self, peer: PeerIndex) {
+        let own = self.expected.get(peer.0).map(|expected| expected.own.clone());
         if let Some(own) = own.filter(|_| self.has_feature(peer, Features::GRANTS)) {
             self.send_connection(peer, Stream::Data, &Packet::Introduction(own));
         }
@@ -206,8 +207,8 @@ impl Resource {
 
     /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
     /// the connection continues.
-    pub(in crate::replica) fn on_introduction(&mut self, peer: usize, found: Option<&Introduction>) -> bool {
-        let Some(expected) = self.expected.get(peer).filter(|_| self.door.is_managed()) else { return true };
+    pub(in crate::replica) fn on_introduction(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
+        let Some(expected) = self.expected.get(peer.0).filter(|_| self.door.is_managed()) else { return true };
         let objection = match judge(expected, found) {
             // A grant that the local log lacks came from the peer's log, so it is valid. This node ends every
             // connection before it serves.
@@ -226,15 +227,15 @@ impl Resource {
     /// Why the in-sync set forbids making this volume the resync target, regardless of the generations.
     pub(in crate::replica) fn objection_to_resync(
         &self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         peer_role: Role,
     ) -> Option<&'static str> {
         // A Primary connects only after the lost replica has left the in-sync set, although the local log may not show
         // that yet.
         let nobody_serves = self.role != Role::Primary && peer_role != Role::Primary;
         let is_candidate = nobody_serves && self.own_tuple(volume, peer).is_some_and(|own| !own.inconsistent);
-        match self.expected.get(peer)?.precedence {
+        match self.expected.get(peer.0)?.precedence {
             Precedence::Own => Some(AGAINST_RECORD),
             Precedence::NextHolder if is_candidate => Some(BEFORE_GRANT),
             Precedence::NextHolder | Precedence::Theirs | Precedence::Generations => None,
@@ -245,7 +246,7 @@ impl Resource {
     /// lag.
     pub(in crate::replica) fn objection_to_source(
         &self,
-        peer: usize,
+        peer: PeerIndex,
         peer_role: Role,
         theirs: &Tuple,
     ) -> Option<&'static str> {
@@ -253,7 +254,7 @@ impl Resource {
             return Some(AGAINST_OUR_RECORD);
         }
         let is_candidate = self.role != Role::Primary && peer_role != Role::Primary && !theirs.inconsistent;
-        match self.expected.get(peer).filter(|_| is_candidate)?.precedence {
+        match self.expected.get(peer.0).filter(|_| is_candidate)?.precedence {
             Precedence::Theirs => Some(AGAINST_OUR_RECORD),
             Precedence::NextHolder => Some(BEFORE_GRANT),
             Precedence::Own | Precedence::Generations => None,
@@ -262,12 +263,12 @@ impl Resource {
 
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
-    pub(in crate::replica) fn refuse_as_we_are(&mut self, peer: usize, reason: &str) {
+    pub(in crate::replica) fn refuse_as_we_are(&mut self, peer: PeerIndex, reason: &str) {
         if self.door.is_managed() { self.turn_away(peer, reason) } else { self.stand_alone(peer, reason) }
     }
 
     /// Ends a connection that the cluster log currently forbids, and retries after `AGAIN` because the log may change.
-    pub(in crate::replica) fn turn_away(&mut self, peer: usize, reason: &str) {
+    pub(in crate::replica) fn turn_away(&mut self, peer: PeerIndex, reason: &str) {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
             self.start_connecting(peer, AGAIN);

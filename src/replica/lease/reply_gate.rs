@@ -7,6 +7,7 @@
 
 use crate::model::mutants::Mutant;
 use crate::model::time::Instant;
+use crate::replica::index::PeerIndex;
 
 /// The cluster manager's permission for this node to serve the resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +23,8 @@ pub struct Grant {
 }
 
 impl Grant {
-    pub(in crate::replica) const fn counts(self, peer: usize) -> bool {
-        self.counted_peers >> peer & 1 == 1
+    pub(in crate::replica) const fn counts(self, peer: PeerIndex) -> bool {
+        self.counted_peers >> peer.0 & 1 == 1
     }
 }
 
@@ -78,7 +79,7 @@ impl Door {
     }
 
     /// True if this peer must have every acknowledged write. Under a manager but without a grant, that is assumed.
-    pub(in crate::replica) fn counts(self, peer: usize) -> bool {
+    pub(in crate::replica) fn counts(self, peer: PeerIndex) -> bool {
         self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts(peer))
     }
 
@@ -125,7 +126,7 @@ mod tests {
         let mut door = Door::new(true);
         assert!(!door.is_open(EARLY));
         door.grant(Some(Grant { tenure: 1, lease_end: LATE, counts_own: true, counted_peers: 1 }));
-        assert!(door.counts(0) && !door.counts(1) && door.counts_own());
+        assert!(door.counts(PeerIndex(0)) && !door.counts(PeerIndex(1)) && door.counts_own());
         assert!(door.is_open(EARLY) && !door.is_open(LATE), "its end is not in it");
         door.freeze(true);
         assert!(!door.is_open(EARLY));

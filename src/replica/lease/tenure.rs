@@ -26,6 +26,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel, RequestError};
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::request::{Local, Net, Write};
 use crate::replica::state::View;
 
@@ -78,9 +79,8 @@ impl Resource {
     pub(in crate::replica) fn on_permitted(&mut self, grant: Option<Grant>) {
         let before = self.door;
         self.door.grant(grant);
-        for peer in 0..self.peers.len() {
-            let is_behind =
-                || (0..self.volumes.len()).any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
+        for peer in self.peers.indices() {
+            let is_behind = || self.volumes.indices().any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
             if !before.counts(peer) && self.door.counts(peer) && is_behind() {
                 // The peer was lost while this grant was in flight.
                 self.on_replica_lost(peer);
@@ -99,16 +99,16 @@ impl Resource {
             }
         }
         if self.door.is_open(self.now) {
-            (0..self.volumes.len()).for_each(|volume| self.release_frozen(volume));
+            self.volumes.indices().for_each(|volume| self.release_frozen(volume));
         }
         self.stirred = true;
     }
 
     /// Starts the generations that the cluster log has assigned to the volumes.
     pub(in crate::replica) fn on_advance(&mut self, generations: Vec<GenerationId>) {
-        (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
-        for (volume, generation) in generations.into_iter().enumerate().take(self.volumes.len()) {
-            for peer in 0..self.peers.len() {
+        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
+        for (volume, generation) in self.volumes.indices().zip(generations.into_iter()) {
+            for peer in self.peers.indices() {
                 if self.volumes[volume].disk_state >= DiskState::Consistent {
                     self.volumes[volume].given_generation = Some(generation);
                     self.begin_generation(volume, peer);
@@ -119,14 +119,14 @@ impl Resource {
         }
         // A connected peer would keep the old generation and not match the log later. Reconnecting sends it the new
         // one.
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             self.lose_connection(peer, ConnectionState::NetworkFailure, "a new data generation was started");
         }
     }
 
     /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
     /// it late, or never.
-    pub(in crate::replica) fn interim_generation(&mut self, volume: usize) -> Option<GenerationId> {
+    pub(in crate::replica) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
         let is_interim = self.door.is_managed() && !self.is_being_forced(volume);
         let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
         Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
@@ -135,8 +135,8 @@ impl Resource {
     /// True if this Secondary's generation is only an interim one and may be discarded. It starts one as soon as the
     /// Primary's disk is lost, but nothing is acknowledged under it while that disk is in the in-sync set. If the
     /// cluster continued with that disk after all, there is no split brain.
-    pub(in crate::replica) fn yields_to_record(&self, peer: usize, own: &Tuple) -> bool {
-        let peer_may_count = self.expected.get(peer).is_some_and(|expected| expected.precedence != Precedence::Own);
+    pub(in crate::replica) fn yields_to_record(&self, peer: PeerIndex, own: &Tuple) -> bool {
+        let peer_may_count = self.expected.get(peer.0).is_some_and(|expected| expected.precedence != Precedence::Own);
         // A resync that got its UUID but never began has moved the bitmap's base to the history.
         let origins = [own.bitmap, own.history[0]];
         let is_interim =
@@ -154,13 +154,13 @@ impl Resource {
     /// Outdated disk would never be promoted. Called after each event.
     pub(in crate::replica) fn settle_standing(&mut self) {
         let Some(counts) = self.is_counted.filter(|_| self.role == Role::Secondary) else { return };
-        for volume in 0..self.volumes.len() {
-            let has_no_say = |peer: usize| {
+        for volume in self.volumes.indices() {
+            let has_no_say = |peer: PeerIndex| {
                 let View { conn, peer: role, pdsk, .. } = self.view(volume, peer);
                 let is_bare = (conn, role, pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::Diskless);
                 self.peers[peer].link().is_none() || counts && is_bare
             };
-            if !(0..self.peers.len()).all(has_no_say) {
+            if !self.peers.indices().all(has_no_say) {
                 continue;
             }
             match (self.volumes[volume].disk_state, counts) {
@@ -176,7 +176,7 @@ impl Resource {
 
     /// Handles the loss of a peer's replica: freezes I/O and reports it if the peer is in the in-sync set. Returns
     /// whether this node may continue alone now.
-    pub(in crate::replica) fn on_replica_lost(&mut self, peer: usize) -> OnLoss {
+    pub(in crate::replica) fn on_replica_lost(&mut self, peer: PeerIndex) -> OnLoss {
         if self.door.is_over() {
             // The tenure has ended: a local generation beside the successor's would be a split brain.
             return OnLoss::Wait;
@@ -190,12 +190,12 @@ impl Resource {
 
     /// Notifies the cluster manager, once, that a peer misses writes from now on. Returns false if the peer is not in
     /// the in-sync set anyway.
-    pub(in crate::replica) fn tell_loss(&mut self, peer: usize) -> bool {
+    pub(in crate::replica) fn tell_loss(&mut self, peer: PeerIndex) -> bool {
         if !self.door.counts(peer) {
             return false;
         }
         if !std::mem::replace(&mut self.peers[peer].loss_told, true) {
-            self.actions.push(Action::TellLoss(LostCopy::Peer(peer)));
+            self.actions.push(Action::TellLoss(LostCopy::Peer(peer.0)));
         }
         true
     }
@@ -211,8 +211,8 @@ impl Resource {
 
     /// Reports every in-sync replica that lacks a write about to be acknowledged, even if its disk state does not show
     /// that yet.
-    pub(in crate::replica) fn notice_lack(&mut self, write: usize) {
-        for peer in 0..self.peers.len() {
+    pub(in crate::replica) fn notice_lack(&mut self, write: WriteKey) {
+        for peer in self.peers.indices() {
             if self.door.counts(peer) && matches!(self.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
             {
                 self.on_replica_lost(peer);
@@ -240,8 +240,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn vouch(&self, is_own: bool) -> Result<(), Refusal> {
-        let mut views =
-            (0..self.peers.len()).flat_map(|peer| (0..self.volumes.len()).map(move |it| self.view(it, peer)));
+        let mut views = self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |it| self.view(it, peer)));
         let has_everything = if is_own {
             // Only a Primary reports the loss of its disk.
             self.role == Role::Primary && self.door.counts_own() && !self.own_loss_told && self.is_current_here()
@@ -254,12 +253,12 @@ impl Resource {
 
     /// True if, as far as this node knows, only the Secondary's replica is in the in-sync set while the other node is
     /// Primary.
-    pub(in crate::replica) fn is_secondary_counted_alone(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn is_secondary_counted_alone(&self, peer: PeerIndex) -> bool {
         match self.role {
             Role::Primary => self.door.counts(peer) && !self.door.counts_own(),
             _ => {
                 self.peers[peer].role == Role::Primary
-                    && self.expected.get(peer).is_some_and(|it| it.precedence == Precedence::Own)
+                    && self.expected.get(peer.0).is_some_and(|it| it.precedence == Precedence::Own)
             }
         }
     }
@@ -278,8 +277,8 @@ impl Resource {
     /// True if every in-sync replica is reported lost. The last one cannot be removed from the set, so the waiting
     /// replies would wait forever.
     pub(in crate::replica) fn has_lost_every_copy(&self) -> bool {
-        let is_lost = |peer: usize| self.peers[peer].loss_told || !self.door.counts(peer);
-        self.awaits_manager() && (self.own_loss_told || !self.door.counts_own()) && (0..self.peers.len()).all(is_lost)
+        let is_lost = |peer: PeerIndex| self.peers[peer].loss_told || !self.door.counts(peer);
+        self.awaits_manager() && (self.own_loss_told || !self.door.counts_own()) && self.peers.indices().all(is_lost)
     }
 
     /// Ends the tenure: pending requests fail, and this node becomes Secondary once its disk I/O has drained.
@@ -295,17 +294,17 @@ impl Resource {
         }
         let reason = "the manager has taken the grant back";
         self.fail_promotion(Refusal::state(StateRefusal::InTransientState, reason));
-        (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
+        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
         self.door.set_over(true);
         self.own_loss_told = false;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             self.peers[peer].loss_told = false;
             self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
         self.forget_due_generations();
         self.suspended_no_data = false;
         self.fail_what_waits();
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.mark_unanswered(volume);
             self.release_frozen(volume);
         }
@@ -345,19 +344,19 @@ impl Resource {
 
     /// Cancels the deferred generations, because the local data is outdated from now on.
     fn forget_due_generations(&mut self) {
-        let all = self.peers.iter_mut().flat_map(|peer| &mut peer.volumes);
+        let all = self.peers.iter_mut().flat_map(|peer| peer.volumes.iter_mut());
         all.for_each(|at| at.generation_due = false);
     }
 
     /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
-    pub(in crate::replica) fn mark_unanswered(&mut self, volume: usize) {
+    pub(in crate::replica) fn mark_unanswered(&mut self, volume: VolumeIndex) {
         let is_in_doubt = |write: &Write| write.volume == volume && !write.completed && write.local != Local::Waiting;
         let in_doubt = self.writes.iter().filter(|(_, write)| is_in_doubt(write));
         let ranges: Vec<_> = in_doubt.map(|(_, write)| write.range).collect();
         for range in ranges {
             self.mark_out_of_sync(volume, range);
         }
-        let has_doubts = (0..self.peers.len()).any(|peer| self.bits_left(volume, peer) > 0);
+        let has_doubts = self.peers.indices().any(|peer| self.bits_left(volume, peer) > 0);
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| has_doubts && self.role == Role::Primary) {
             // Between equal generations, the bitmap is used only for a crashed Primary.
             disk.crashed_primary = true;
@@ -366,8 +365,8 @@ impl Resource {
 
     /// Ends the connection to the previous grant holder. Replies when all writes received on it are on disk.
     pub(in crate::replica) fn part(&mut self, id: CommandId, keeps_secondary: bool) {
-        let is_kept = |peer: &usize| keeps_secondary && self.peers[*peer].role == Role::Secondary;
-        for peer in (0..self.peers.len()).filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
+        let is_kept = |peer: &PeerIndex| keeps_secondary && self.peers[*peer].role == Role::Secondary;
+        for peer in self.peers.indices().filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
             self.lose_connection(
                 peer,
                 ConnectionState::NetworkFailure,
@@ -379,7 +378,7 @@ impl Resource {
 
     /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
     pub(in crate::replica) fn settle_parting(&mut self) {
-        if !self.commands.parting.is_empty() && (0..self.peers.len()).all(|peer| self.is_drained(peer)) {
+        if !self.commands.parting.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
             for id in std::mem::take(&mut self.commands.parting) {
                 self.answer(id, Ok(()));
             }
@@ -395,18 +394,18 @@ impl Resource {
     /// The resource's state for the cluster manager. Cheap, because it is called after each pass of the event loop.
     #[must_use]
     pub fn tenure_facts(&self) -> TenureFacts {
-        let volumes = (0..self.volumes.len()).map(|volume| self.volume_tenure(volume)).collect();
+        let volumes = self.volumes.indices().map(|volume| self.volume_tenure(volume)).collect();
         TenureFacts { is_primary: self.role == Role::Primary, volumes }
     }
 
-    fn volume_tenure(&self, volume: usize) -> VolumeTenure {
+    fn volume_tenure(&self, volume: VolumeIndex) -> VolumeTenure {
         let state = &self.volumes[volume];
-        let view = (!self.peers.is_empty()).then(|| self.view(volume, 0));
+        let view = self.sole_peer().map(|peer| self.view(volume, peer));
         let disk = state.disk.as_ref().filter(|_| state.disk_state >= DiskState::Consistent);
         // A generation that is still being written may never reach the disk.
         let durable = disk.filter(|disk| disk.writer.superblock_is_durable());
         let generation = durable.map(|disk| disk.superblock.generations.current);
-        let ancestors = disk.zip(self.peers.first()).map_or([GenerationId::NONE; 3], |(disk, peer)| {
+        let ancestors = disk.zip(self.peers.sole_peer()).map_or([GenerationId::NONE; 3], |(disk, peer)| {
             let place = disk.peer_index(peer.settings.node_id.index());
             let tuple = generation::tuple_of(&disk.superblock.generations, place);
             [tuple.bitmap, tuple.history[0], tuple.history[1]]

@@ -13,6 +13,7 @@
 
 use std::collections::VecDeque;
 
+use crate::replica::index::PeerWriteKey;
 use crate::wire::packet::BarrierId;
 
 #[derive(Debug, Default)]
@@ -24,14 +25,14 @@ struct Epoch {
     barrier: Option<BarrierId>,
     flushing: bool,
     /// Writes that wait for earlier epochs.
-    waiting: Vec<usize>,
+    waiting: Vec<PeerWriteKey>,
 }
 
 /// An action that `ReceiveEpochs` asks its caller to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Step {
     /// Begin this write.
-    Start(usize),
+    Start(PeerWriteKey),
     /// Flush every disk of the resource, then call [`ReceiveEpochs::flushed`].
     Flush,
     /// Send a BarrierAck with this barrier and write count.
@@ -59,7 +60,7 @@ impl ReceiveEpochs {
     }
 
     /// A write has arrived. Returns the epoch it belongs to and whether it may begin now.
-    pub(in crate::replica) fn add(&mut self, write: usize) -> (u64, bool) {
+    pub(in crate::replica) fn add(&mut self, write: PeerWriteKey) -> (u64, bool) {
         let now = self.epochs.len() == 1;
         let number = self.front + self.epochs.len() as u64 - 1;
         let epoch = self.epochs.back_mut().expect("one epoch is always open");
@@ -86,7 +87,7 @@ impl ReceiveEpochs {
     }
 
     /// Prevents a received write from being started. It still counts as outstanding in its epoch.
-    pub(in crate::replica) fn will_not_start(&mut self, number: u64, write: usize) {
+    pub(in crate::replica) fn will_not_start(&mut self, number: u64, write: PeerWriteKey) {
         self.epochs[(number - self.front) as usize].waiting.retain(|other| *other != write);
     }
 
@@ -168,16 +169,16 @@ mod tests {
     fn a_later_epoch_waits_for_the_flush_of_the_earlier() {
         let mut epochs = ReceiveEpochs::new();
         let mut steps = Vec::new();
-        let (first, now) = epochs.add(10);
+        let (first, now) = epochs.add(PeerWriteKey(10));
         assert!(now);
         epochs.barrier(FIRST, &mut steps);
-        let (second, now) = epochs.add(11);
+        let (second, now) = epochs.add(PeerWriteKey(11));
         assert!(!now);
         epochs.ended(first, &mut steps);
         assert_eq!(steps, [Step::Flush]);
         steps.clear();
         epochs.flushed(&mut steps);
-        assert_eq!(steps, [Step::Acknowledge(FIRST, 1), Step::Start(11)]);
+        assert_eq!(steps, [Step::Acknowledge(FIRST, 1), Step::Start(PeerWriteKey(11))]);
         steps.clear();
         epochs.barrier(SECOND, &mut steps);
         epochs.ended(second, &mut steps);
@@ -190,11 +191,11 @@ mod tests {
     fn withdrawn_write_is_not_counted_in_its_epoch() {
         let mut epochs = ReceiveEpochs::new();
         let mut steps = Vec::new();
-        let (first, _) = epochs.add(10);
-        let (_, _) = epochs.add(11);
+        let (first, _) = epochs.add(PeerWriteKey(10));
+        let (_, _) = epochs.add(PeerWriteKey(11));
         epochs.barrier(FIRST, &mut steps);
-        let (second, _) = epochs.add(12);
-        epochs.will_not_start(second, 12);
+        let (second, _) = epochs.add(PeerWriteKey(12));
+        epochs.will_not_start(second, PeerWriteKey(12));
         epochs.barrier(SECOND, &mut steps);
         epochs.ended(first, &mut steps);
         assert!(steps.is_empty(), "as long as its sender may count it, the epoch is not acknowledged");

@@ -11,6 +11,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::{Owner, Pending};
 use crate::wire::framing::Stream;
@@ -19,8 +20,8 @@ use crate::wire::packet::{BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, Read
 /// A read for the peer, from its arrival until the local disk completes it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::replica) struct PeerRead {
-    volume: usize,
-    peer: usize,
+    volume: VolumeIndex,
+    peer: PeerIndex,
     range: SectorRange,
     block_id: BlockId,
     /// The data socket of the connection that the read came from.
@@ -29,7 +30,7 @@ pub(in crate::replica) struct PeerRead {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_data_request(&mut self, volume: usize, peer: usize, request: BlockRequest) {
+    pub(in crate::replica) fn on_data_request(&mut self, volume: VolumeIndex, peer: PeerIndex, request: BlockRequest) {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
         let device = self.volumes[volume].device_sectors;
         if range.sectors == 0 || range.end().0 > device || request.bytes > REQUEST_BYTES_MAX {
@@ -48,7 +49,7 @@ impl Resource {
     }
 
     /// The number of the peer's non-resync reads on this connection that are queued or running.
-    pub(in crate::replica) fn peer_reads(&self, volume: usize, peer: usize) -> u64 {
+    pub(in crate::replica) fn peer_reads(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let is_counted = |read: &PeerRead| (read.volume, read.peer) == (volume, peer) && self.is_awaited(*read);
         let wishes = self.peers[peer].wishes.iter().filter(|(of, wish)| *of == volume && !wish.is_for_resync());
         (self.peer_reads.iter().filter(|(_, read)| is_counted(read)).count() + wishes.count()) as u64
@@ -70,7 +71,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn peer_read_volume(&self, key: usize) -> usize {
+    pub(in crate::replica) fn peer_read_volume(&self, key: usize) -> VolumeIndex {
         self.peer_reads[key].volume
     }
 

@@ -19,6 +19,7 @@ use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex};
 use crate::replica::request::Content;
 use crate::replica::request::concurrent_writes::Contest;
 use crate::replica::request::conflicts::{Held, Kind};
@@ -32,8 +33,8 @@ use crate::wire::packet::{
 /// A write received from the peer.
 #[derive(Debug)]
 pub(in crate::replica) struct PeerWrite {
-    pub(in crate::replica) volume: usize,
-    pub(in crate::replica) peer: usize,
+    pub(in crate::replica) volume: VolumeIndex,
+    pub(in crate::replica) peer: PeerIndex,
     pub(in crate::replica) range: SectorRange,
     content: Content,
     flags: DataFlags,
@@ -76,7 +77,7 @@ fn is_mistaken(view: View) -> bool {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_data(&mut self, volume: usize, peer: usize, data: Data) {
+    pub(in crate::replica) fn on_data(&mut self, volume: VolumeIndex, peer: PeerIndex, data: Data) {
         if !self.digest_is_right(peer, &data.digest, &data.payload) {
             let reason = format!("Digest integrity check FAILED: {} +{}", data.sector, data.payload.len());
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
@@ -86,7 +87,7 @@ impl Resource {
         self.receive_write(volume, peer, range, content, data.flags, data.block_id);
     }
 
-    pub(in crate::replica) fn on_zeroes(&mut self, volume: usize, peer: usize, zeroes: &Trim, trim: bool) {
+    pub(in crate::replica) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, trim: bool) {
         if zeroes.bytes > TRIM_BYTES_MAX {
             let reason = format!("{} bytes of zeroes in one packet", zeroes.bytes);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
@@ -98,7 +99,7 @@ impl Resource {
 
     /// Handles WRITE_SAME by expanding the block over the range, unless it is all zeroes; disks have no such command.
     /// `Sizes` tells peers not to send it.
-    pub(in crate::replica) fn on_write_same(&mut self, volume: usize, peer: usize, pattern: &Pattern) {
+    pub(in crate::replica) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
         let Trim { sector, bytes, flags, block_id, .. } = pattern.range;
         if !self.digest_is_right(peer, &pattern.digest, &pattern.block) {
             let reason = format!("Digest integrity check FAILED: {sector} +{bytes}");
@@ -117,8 +118,8 @@ impl Resource {
 
     fn receive_write(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         range: SectorRange,
         content: Content,
         flags: DataFlags,
@@ -196,7 +197,7 @@ impl Resource {
     /// Marks one block out of sync when the Primary loses its disk, so that no split-brain policy treats this replica
     /// as unchanged. That disk may have failed writes that were acknowledged from this one, and only its activity log
     /// knows which. The bit is durable before the new generation.
-    pub(in crate::replica) fn count_as_changed(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn count_as_changed(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let has_policy = self.peers[peer].settings.after_split_brain[0] != AfterSplitBrain::Disconnect;
         let last = self.peers[peer].volumes[volume].last_received.take();
         let Some(start) = last.filter(|start| has_policy && start.0 < self.volumes[volume].device_sectors) else {
@@ -209,13 +210,13 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn peer_write_volume(&self, write: usize) -> usize {
+    pub(in crate::replica) fn peer_write_volume(&self, write: PeerWriteKey) -> VolumeIndex {
         self.peer_writes[write].volume
     }
 
     /// The flags of a received write. Before protocol version 100, the connection's replication protocol implies the
     /// ack flags.
-    fn effective_flags(&self, peer: usize, flags: DataFlags) -> DataFlags {
+    fn effective_flags(&self, peer: PeerIndex, flags: DataFlags) -> DataFlags {
         if self.version(peer) >= 100 {
             return flags;
         }
@@ -227,7 +228,7 @@ impl Resource {
     }
 
     /// Frees the payload of a peer write that will not be performed.
-    pub(in crate::replica) fn drop_content(&mut self, write: usize) {
+    pub(in crate::replica) fn drop_content(&mut self, write: PeerWriteKey) {
         let state = &mut self.peer_writes[write];
         let (peer, bytes) = (state.peer, state.content.bytes());
         state.content = Content::Zeroes { unmap: false };
@@ -237,12 +238,12 @@ impl Resource {
     }
 
     /// Continues a peer write whose range lock has been granted.
-    pub(in crate::replica) fn admit_peer_write(&mut self, write: usize) {
+    pub(in crate::replica) fn admit_peer_write(&mut self, write: PeerWriteKey) {
         self.peer_writes[write].interval_free = true;
         self.try_start_peer_write(write);
     }
 
-    fn try_start_peer_write(&mut self, write: usize) {
+    fn try_start_peer_write(&mut self, write: PeerWriteKey) {
         let state = &self.peer_writes[write];
         if state.started || !state.interval_free || !state.epoch_open {
             return;
@@ -266,7 +267,7 @@ impl Resource {
         self.start_peer_write(write);
     }
 
-    pub(in crate::replica) fn gate_holds_peer_writes(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn gate_holds_peer_writes(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         // A dropped disk may never finish its superblock write, and accepts no writes anyway.
         let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
@@ -274,7 +275,7 @@ impl Resource {
     }
 
     /// Resumes peer writes that waited for a superblock, if it is durable or no longer needed.
-    pub(in crate::replica) fn open_peer_write_gate(&mut self, volume: usize) {
+    pub(in crate::replica) fn open_peer_write_gate(&mut self, volume: VolumeIndex) {
         if self.gate_holds_peer_writes(volume) {
             return;
         }
@@ -290,7 +291,7 @@ impl Resource {
 
     /// Submits a peer write to the disk, unless a resync began while it waited for the activity log. Fails it if the
     /// disk cannot accept it.
-    pub(in crate::replica) fn start_peer_write(&mut self, write: usize) {
+    pub(in crate::replica) fn start_peer_write(&mut self, write: PeerWriteKey) {
         let state = &mut self.peer_writes[write];
         state.waiting_for_log = false;
         let (volume, range) = (state.volume, state.range);
@@ -327,7 +328,7 @@ impl Resource {
         self.disk_operation(volume, Pending::PeerWrite(write), operation);
     }
 
-    pub(in crate::replica) fn on_peer_written(&mut self, write: usize, result: Result<(), DiskError>) {
+    pub(in crate::replica) fn on_peer_written(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
         let volume = self.peer_writes[write].volume;
         if let Err(error) = &result {
             let flags = self.peer_writes[write].flags;
@@ -337,7 +338,7 @@ impl Resource {
         self.finish_peer_write(write, result);
     }
 
-    pub(in crate::replica) fn finish_peer_write(&mut self, write: usize, result: Result<(), DiskError>) {
+    pub(in crate::replica) fn finish_peer_write(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
         let state = self.peer_writes.remove(write);
         let PeerWrite { volume, peer, range, block_id, flags, epoch, orphaned, .. } = state;
         let received = &mut self.peers[peer].received_bytes;
@@ -368,13 +369,13 @@ impl Resource {
         self.perform_epoch_steps(peer, steps);
     }
 
-    pub(in crate::replica) fn on_barrier(&mut self, peer: usize, barrier: BarrierId) {
+    pub(in crate::replica) fn on_barrier(&mut self, peer: PeerIndex, barrier: BarrierId) {
         let mut steps = Vec::new();
         self.peers[peer].receive.barrier(barrier, &mut steps);
         self.perform_epoch_steps(peer, steps);
     }
 
-    pub(in crate::replica) fn perform_epoch_steps(&mut self, peer: usize, steps: Vec<Step>) {
+    pub(in crate::replica) fn perform_epoch_steps(&mut self, peer: PeerIndex, steps: Vec<Step>) {
         for step in steps {
             match step {
                 Step::Start(write) => {
@@ -394,8 +395,10 @@ impl Resource {
 
     /// Flushes every disk of the resource, because an epoch spans volumes. That includes a closing disk, which holds
     /// writes too.
-    fn flush_epoch(&mut self, peer: usize) {
-        let disks: Vec<usize> = (0..self.volumes.len())
+    fn flush_epoch(&mut self, peer: PeerIndex) {
+        let disks: Vec<VolumeIndex> = self
+            .volumes
+            .indices()
             .filter(|volume| self.volumes[*volume].holds_writes() && self.volumes[*volume].flushes_data())
             .filter(|_| !Mutant::BarrierAckWithoutFlush.active())
             .collect();
@@ -409,7 +412,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_epoch_flushed(&mut self, volume: usize, peer: usize, result: Result<(), DiskError>) {
+    pub(in crate::replica) fn on_epoch_flushed(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        result: Result<(), DiskError>,
+    ) {
         if let Err(error) = result {
             // This ends the connection: the epoch stays unconfirmed.
             self.on_data_error(volume, &error, Attempt::Flush);
@@ -420,19 +428,19 @@ impl Resource {
         }
     }
 
-    fn epoch_is_flushed(&mut self, peer: usize) {
+    fn epoch_is_flushed(&mut self, peer: PeerIndex) {
         let mut steps = Vec::new();
         self.peers[peer].receive.flushed(&mut steps);
         self.perform_epoch_steps(peer, steps);
     }
 
     /// Orphans a lost peer's writes: they are still written, in order, but not acknowledged.
-    pub(in crate::replica) fn give_up_peer_writes(&mut self, peer: usize) {
+    pub(in crate::replica) fn give_up_peer_writes(&mut self, peer: PeerIndex) {
         for (_, write) in self.peer_writes.iter_mut().filter(|(_, write)| write.peer == peer) {
             write.orphaned = true;
         }
         self.forget_contenders(peer);
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             self.give_up_unnamed_resync(volume, peer);
             self.open_peer_write_gate(volume);
         }
@@ -442,7 +450,7 @@ impl Resource {
     }
 
     /// Holds back the source's writes until the superblock has the resync UUID, which is still to arrive.
-    pub(in crate::replica) fn hold_peer_writes(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn hold_peer_writes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.volumes[volume].peer_write_gate = Some(u64::MAX);
         self.peers[peer].volumes[volume].sync_id = None;
         self.regulate(peer);
@@ -450,7 +458,7 @@ impl Resource {
 
     /// Fails the source's held writes when the resync UUID will never arrive. A disk that claims to be consistent under
     /// its old generation must not get them.
-    pub(in crate::replica) fn give_up_unnamed_resync(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn give_up_unnamed_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].peer_write_gate != Some(u64::MAX) {
             return;
         }
@@ -463,13 +471,13 @@ impl Resource {
     }
 
     /// True if every write received from this peer has been written.
-    pub(in crate::replica) fn is_drained(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn is_drained(&self, peer: PeerIndex) -> bool {
         self.peers[peer].receive.is_idle() && !self.peer_writes.iter().any(|(_, write)| write.peer == peer)
     }
 
     /// Fails the peer writes that waited for the activity log of a disk that is gone.
-    pub(in crate::replica) fn fail_waiting_peer_writes(&mut self, volume: usize) {
-        let waiting: Vec<usize> = self
+    pub(in crate::replica) fn fail_waiting_peer_writes(&mut self, volume: VolumeIndex) {
+        let waiting: Vec<PeerWriteKey> = self
             .peer_writes
             .iter()
             .filter(|(_, write)| write.volume == volume && write.waiting_for_log)
@@ -482,7 +490,13 @@ impl Resource {
     }
 
     /// Handles P_OUT_OF_SYNC: the peer wrote a range that it will not replicate.
-    pub(in crate::replica) fn on_out_of_sync(&mut self, volume: usize, peer: usize, sector: Sector, bytes: u32) {
+    pub(in crate::replica) fn on_out_of_sync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: Sector,
+        bytes: u32,
+    ) {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         if range.end().0 > self.volumes[volume].device_sectors {
             let reason = format!("an out-of-sync range {range} beyond the device");
@@ -494,7 +508,7 @@ impl Resource {
     }
 
     /// Handles P_BARRIER_ACK, which confirms one of this node's write epochs.
-    pub(in crate::replica) fn on_barrier_ack(&mut self, peer: usize, barrier: BarrierId, writes: u32) {
+    pub(in crate::replica) fn on_barrier_ack(&mut self, peer: PeerIndex, barrier: BarrierId, writes: u32) {
         match self.peers[peer].log.confirm(barrier, writes) {
             Ok(writes) => self.on_epoch_confirmed(peer, writes),
             Err(error) => self.lose_connection(peer, ConnectionState::ProtocolError, &error.to_string()),
@@ -502,7 +516,7 @@ impl Resource {
     }
 
     /// The data integrity digest for the payload of a reply to the peer's read.
-    pub(in crate::replica) fn digest_for(&self, peer: usize, payload: &Bytes) -> Bytes {
+    pub(in crate::replica) fn digest_for(&self, peer: PeerIndex, payload: &Bytes) -> Bytes {
         self.integrity_digest(peer, payload)
     }
 }

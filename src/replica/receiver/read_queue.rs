@@ -14,6 +14,7 @@ use bytes::Bytes;
 use crate::model::state::{ConnectionState, Role};
 use crate::model::time::Instant;
 use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::resync::rate::TICK;
 use crate::wire::packet::BlockRequest;
 
@@ -57,15 +58,15 @@ pub(in crate::replica) struct Sparing {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_wish(&mut self, volume: usize, peer: usize, wish: Wish) {
+    pub(in crate::replica) fn on_wish(&mut self, volume: VolumeIndex, peer: PeerIndex, wish: Wish) {
         self.peers[peer].wishes.push_back((volume, wish));
         self.grant_wishes(peer);
         self.regulate(peer);
     }
 
     /// Starts queued peer reads as far as the memory limit and the resync throttle allow.
-    pub(in crate::replica) fn grant_wishes(&mut self, peer: usize) {
-        for volume in 0..self.volumes.len() {
+    pub(in crate::replica) fn grant_wishes(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
             while !self.peers[peer].volumes[volume].sparing.held.is_empty()
                 && self.may_serve(peer)
                 && !self.spares_applications(volume, peer)
@@ -87,7 +88,7 @@ impl Resource {
         }
     }
 
-    fn grant(&mut self, volume: usize, peer: usize, wish: Wish) {
+    fn grant(&mut self, volume: VolumeIndex, peer: PeerIndex, wish: Wish) {
         match wish {
             Wish::Data(request) => self.on_data_request(volume, peer, request),
             Wish::Digest(request) => self.on_verify_request(volume, peer, request),
@@ -97,7 +98,7 @@ impl Resource {
 
     /// True if the next resync request must wait for applications. The need is checked once per tick, and one request
     /// then passes.
-    fn spares_applications(&mut self, volume: usize, peer: usize) -> bool {
+    fn spares_applications(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let now = self.now;
         if let Some((at, is_needed)) = self.peers[peer].volumes[volume].sparing.looked
             && now < at + TICK
@@ -113,24 +114,24 @@ impl Resource {
     }
 
     /// When the next held resync request may start.
-    pub(in crate::replica) fn sparing_deadline(&self, volume: usize, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn sparing_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
         let Sparing { looked, held } = &self.peers[peer].volumes[volume].sparing;
         looked.filter(|_| !held.is_empty()).map(|(at, _)| at + TICK)
     }
 
     /// The number of resync requests that are queued or held.
-    pub(in crate::replica) fn resync_wishes(&self, volume: usize, peer: usize) -> u64 {
+    pub(in crate::replica) fn resync_wishes(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let queued = self.peers[peer].wishes.iter().filter(|(of, wish)| *of == volume && wish.is_for_resync());
         (queued.count() + self.peers[peer].volumes[volume].sparing.held.len()) as u64
     }
 
     /// Drops a volume's queued resync requests after the resync, the connection or the disk has ended.
-    pub(in crate::replica) fn forget_resync_wishes(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn forget_resync_wishes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.peers[peer].wishes.retain(|(of, wish)| *of != volume || !wish.is_for_resync());
         self.peers[peer].volumes[volume].sparing = Sparing::default();
     }
 
-    fn may_serve(&self, peer: usize) -> bool {
+    fn may_serve(&self, peer: PeerIndex) -> bool {
         let peer = &self.peers[peer];
         peer.link().is_some_and(|link| peer.serving_bytes + link.reply_bytes < SERVING_BYTES_MAX)
     }

@@ -6,22 +6,23 @@ use crate::activity_log::Begin;
 use crate::model::mutants::Mutant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
+use crate::replica::index::{PeerWriteKey, VolumeIndex, WriteKey};
 
 const PEER_WRITE: u64 = 1 << 63;
 
 /// The token of an application's write.
-pub(in crate::replica) const fn token_of_write(write: usize) -> u64 {
-    write as u64
+pub(in crate::replica) const fn token_of_write(write: WriteKey) -> u64 {
+    write.0 as u64
 }
 
 /// The token of a peer's write.
-pub(in crate::replica) const fn token_of_peer_write(write: usize) -> u64 {
-    write as u64 | PEER_WRITE
+pub(in crate::replica) const fn token_of_peer_write(write: PeerWriteKey) -> u64 {
+    write.0 as u64 | PEER_WRITE
 }
 
 impl Resource {
     /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `run_admitted`.
-    pub(in crate::replica) fn begin_activity(&mut self, volume: usize, token: u64, range: SectorRange) -> bool {
+    pub(in crate::replica) fn begin_activity(&mut self, volume: VolumeIndex, token: u64, range: SectorRange) -> bool {
         let (first, last) = range.extents();
         let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
         if Mutant::WriteWithoutActivityRecord.active() {
@@ -31,7 +32,7 @@ impl Resource {
     }
 
     /// Releases one pin on each activity log extent of the range.
-    pub(in crate::replica) fn end_activity(&mut self, volume: usize, incarnation: u64, range: SectorRange) {
+    pub(in crate::replica) fn end_activity(&mut self, volume: VolumeIndex, incarnation: u64, range: SectorRange) {
         let (first, last) = range.extents();
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| disk.incarnation == incarnation) {
             disk.log.complete(first, last);
@@ -39,14 +40,16 @@ impl Resource {
     }
 
     /// Resumes the `admitted` writes after an activity log record is durable. Their extents are now hot and pinned.
-    pub(in crate::replica) fn run_admitted(&mut self, volume: usize, admitted: &[u64]) {
+    pub(in crate::replica) fn run_admitted(&mut self, volume: VolumeIndex, admitted: &[u64]) {
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         for token in admitted {
             let key = (token & !PEER_WRITE) as usize;
             if token & PEER_WRITE == 0 {
+                let key = WriteKey(key);
                 self.writes[key].pin = incarnation;
                 self.submit_write(key);
             } else {
+                let key = PeerWriteKey(key);
                 self.peer_writes[key].pin = incarnation;
                 self.start_peer_write(key);
             }
@@ -55,8 +58,8 @@ impl Resource {
 
     /// Handles writes that waited for the activity log of a disk that is gone. Application writes continue without it;
     /// peer writes fail.
-    pub(in crate::replica) fn abandon_activity(&mut self, volume: usize) {
-        let waiting: Vec<usize> = self
+    pub(in crate::replica) fn abandon_activity(&mut self, volume: VolumeIndex) {
+        let waiting: Vec<WriteKey> = self
             .writes
             .iter()
             .filter(|(_, write)| write.volume == volume && write.waiting_for_log)

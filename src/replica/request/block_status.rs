@@ -11,6 +11,7 @@ use crate::model::state::{DiskState, Role};
 use crate::model::time::Instant;
 use crate::model::units::{BlockIndex, Sector, SectorRange};
 use crate::replica::Resource;
+use crate::replica::index::VolumeIndex;
 
 /// Identifies a period in which the local disk holds the volume's current data. It changes after a reattach, a resync
 /// or a new tenure.
@@ -26,6 +27,7 @@ impl Resource {
     /// volume.
     #[must_use]
     pub fn disk_stamp(&self, now: Instant, volume: usize) -> Option<DiskStamp> {
+        let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         let has_lease = !self.door.is_over() && !self.door.is_lapsed(now);
         let serves = self.role == Role::Primary && has_lease && !self.is_blocked(volume);
@@ -36,16 +38,18 @@ impl Resource {
     /// True if a hole that was found after `stamp` was taken may be reported to the client.
     #[must_use]
     pub fn may_show_hole(&self, now: Instant, volume: usize, stamp: DiskStamp, hole: SectorRange) -> bool {
-        self.disk_stamp(now, volume) == Some(stamp)
+        let volume = VolumeIndex(volume);
+        self.disk_stamp(now, volume.0) == Some(stamp)
             && self.volumes[volume].conflicts.holders(hole, Kind::LocalWrite).is_empty()
     }
 
     /// The ranges that are out of sync with the first peer, from the block that contains `start`. `None` without a
     /// disk, because the bitmap is on the disk.
     pub fn out_of_sync_from(&self, volume: usize, start: Sector) -> Option<impl Iterator<Item = SectorRange>> {
+        let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         let disk = state.disk.as_ref().filter(|_| state.has_disk())?;
-        let slot = disk.slot(self.peers.first().map_or(0, |peer| peer.settings.node_id.index()));
+        let slot = disk.slot(self.peers.sole_peer().map_or(0, |peer| peer.settings.node_id.index()));
         let mut end = start.block();
         Some(std::iter::from_fn(move || {
             let first = disk.bitmap.next_set(slot, end)?;

@@ -14,13 +14,14 @@ use crate::model::state::DiskState;
 use crate::replica::Resource;
 use crate::replica::action::{LogLevel, RequestError};
 use crate::replica::disk::error::Attempt;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
 
 /// A request whose reply is held back until the reply gate opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Frozen {
-    Write(usize),
+    Write(WriteKey),
     Flush(usize),
     /// A piece of a read that no replica could serve, by its key.
     Read(usize),
@@ -30,7 +31,7 @@ impl Resource {
     /// Handles the local disk's completion of a piece of a write.
     pub(in crate::replica) fn on_local_write(
         &mut self,
-        write: usize,
+        write: WriteKey,
         result: Result<(), crate::replica::event::DiskError>,
     ) {
         let volume = self.writes[write].volume;
@@ -56,7 +57,7 @@ impl Resource {
     }
 
     /// Records a write's new replication state for one peer, and completes the write if possible.
-    pub(in crate::replica) fn on_net(&mut self, write: usize, peer: usize, net: Net) {
+    pub(in crate::replica) fn on_net(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
         let (volume, range) = (self.writes[write].volume, self.writes[write].range);
         let old = self.writes[write].net[peer];
         if old == Net::Written && net == Net::Accepted {
@@ -84,7 +85,7 @@ impl Resource {
     }
 
     /// True if the write needs nothing more from this peer to complete under the replication protocol.
-    fn net_is_complete(&self, write: usize, peer: usize) -> bool {
+    fn net_is_complete(&self, write: WriteKey, peer: PeerIndex) -> bool {
         match self.writes[write].net[peer] {
             Net::Sent | Net::Retry => false,
             Net::Accepted => self.peers[peer].settings.protocol != ReplicationProtocol::C && self.is_saved_here(write),
@@ -92,12 +93,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn try_complete(&mut self, write: usize) {
+    pub(in crate::replica) fn try_complete(&mut self, write: WriteKey) {
         let state = &self.writes[write];
         if state.completed || state.frozen || matches!(state.local, Local::Waiting | Local::Running) {
             return;
         }
-        if let Some(peer) = (0..self.peers.len()).find(|peer| !self.net_is_complete(write, *peer)) {
+        if let Some(peer) = self.peers.indices().find(|peer| !self.net_is_complete(write, *peer)) {
             if self.writes[write].net[peer] == Net::Accepted {
                 // The local disk lacks the write, so the peer must have written it. Only the epoch's confirmation shows
                 // that.
@@ -129,33 +130,33 @@ impl Resource {
 
     /// True if an up-to-date replica has the write. A resync target does not count, because it cannot serve reads.
     /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect.
-    fn is_saved(&self, write: usize) -> bool {
+    fn is_saved(&self, write: WriteKey) -> bool {
         let state = &self.writes[write];
-        let on_peer = |peer: usize| state.net[peer] == Net::Written && self.is_good_there(state.volume, peer);
-        self.is_saved_here(write) || (!state.starved && (0..self.peers.len()).any(on_peer))
+        let on_peer = |peer: PeerIndex| state.net[peer] == Net::Written && self.is_good_there(state.volume, peer);
+        self.is_saved_here(write) || (!state.starved && self.peers.indices().any(on_peer))
     }
 
-    pub(in crate::replica) fn is_saved_here(&self, write: usize) -> bool {
+    pub(in crate::replica) fn is_saved_here(&self, write: WriteKey) -> bool {
         let state = &self.writes[write];
         state.local == Local::Done && self.volumes[state.volume].disk_state == DiskState::UpToDate
     }
 
     /// True if replies may be sent: the generation they need is durable, nothing is suspended, and the reply gate is
     /// open.
-    pub(in crate::replica) fn gate_is_open(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn gate_is_open(&self, volume: VolumeIndex) -> bool {
         let is_named = self.volumes[volume].unnamed_until.is_none() && !self.is_yet_to_part(volume);
         (!self.is_gated(volume) && is_named || Mutant::ReplyBeforeGenerationDurable.active())
             && self.door.is_open(self.now)
     }
 
     /// True if replies wait for a superblock write that is not durable yet.
-    pub(in crate::replica) fn is_gated(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn is_gated(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         state.reply_gate.zip(state.disk.as_ref()).is_some_and(|(version, disk)| !disk.writer.is_durable(version))
     }
 
     /// Resumes the replies and peer writes that waited for a superblock to become durable.
-    pub(in crate::replica) fn open_gates(&mut self, volume: usize) {
+    pub(in crate::replica) fn open_gates(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].reply_gate.is_some() && self.gate_is_open(volume) {
             self.volumes[volume].reply_gate = None;
             self.release_frozen(volume);
@@ -164,7 +165,7 @@ impl Resource {
     }
 
     /// Sends writes awaiting retransmission, then retries every request whose reply was held back.
-    pub(in crate::replica) fn release_frozen(&mut self, volume: usize) {
+    pub(in crate::replica) fn release_frozen(&mut self, volume: VolumeIndex) {
         self.send_owed(volume);
         for frozen in std::mem::take(&mut self.volumes[volume].frozen) {
             match frozen {
@@ -179,7 +180,7 @@ impl Resource {
         }
     }
 
-    fn complete_write(&mut self, write: usize) {
+    fn complete_write(&mut self, write: WriteKey) {
         let state = &mut self.writes[write];
         state.completed = true;
         let (volume, parent) = (state.volume, state.parent);
@@ -193,7 +194,7 @@ impl Resource {
         self.volumes[volume].writes_running -= 1;
         self.release_interval(volume, held);
         self.dismiss_contenders(write);
-        for (peer, epoch) in epochs.into_iter().enumerate().take(self.peers.len()) {
+        for (peer, epoch) in self.peers.indices().zip(epochs.into_iter()) {
             if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open())
                 && !Mutant::ConcurrentPeerWritesToOneBlock.active()
             {
@@ -209,7 +210,7 @@ impl Resource {
     /// Closes the write epoch, so that writes issued after this write's reply fall into a later one. If both disks have
     /// the write, later writes are ordered anyway and a barrier only adds an unrequested flush, so it may be delayed
     /// and shared (`barrier-delay`).
-    fn order_behind(&mut self, write: usize, peer: usize) {
+    fn order_behind(&mut self, write: WriteKey, peer: PeerIndex) {
         let (state, settings) = (&self.writes[write], &self.peers[peer].settings);
         let may_wait = settings.protocol == ReplicationProtocol::C
             && !settings.barrier_delay.is_zero()
@@ -223,7 +224,7 @@ impl Resource {
 
     /// Notes that only the peer has data that applications have seen. An attached disk has the range in its bitmap; a
     /// dropped disk has no such record.
-    pub(in crate::replica) fn leave_disk_behind(&mut self, volume: usize) {
+    pub(in crate::replica) fn leave_disk_behind(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         state.left_behind |= state.disk_state < DiskState::Inconsistent;
     }
@@ -238,14 +239,14 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn release_interval(&mut self, volume: usize, held: super::conflicts::Held) {
+    pub(in crate::replica) fn release_interval(&mut self, volume: VolumeIndex, held: super::conflicts::Held) {
         let mut ready = Vec::new();
         self.volumes[volume].conflicts.release(held, &mut ready);
         self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
     }
 
     /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
-    pub(in crate::replica) fn retire(&mut self, write: usize) {
+    pub(in crate::replica) fn retire(&mut self, write: WriteKey) {
         let Some(state) = self.writes.get(write) else { return };
         let busy = !state.completed || state.local == Local::Running || state.epoch.iter().any(Option::is_some);
         if busy {
@@ -258,7 +259,7 @@ impl Resource {
     }
 
     /// Handles the peer's confirmation of a write epoch that contained `writes`.
-    pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: usize, writes: Vec<usize>) {
+    pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         for write in writes {
             self.leave_epoch(write, peer);
             let state = &mut self.writes[write];
@@ -275,7 +276,7 @@ impl Resource {
 
     /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
     /// number.
-    pub(in crate::replica) fn leave_epoch(&mut self, write: usize, peer: usize) -> Option<u64> {
+    pub(in crate::replica) fn leave_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
         let state = &mut self.writes[write];
         let (volume, sectors) = (state.volume, state.range.sectors);
         let epoch = state.epoch[peer].take()?;
@@ -285,7 +286,7 @@ impl Resource {
     }
 
     /// Handles the writes that a lost peer has not confirmed, and may therefore lack.
-    pub(in crate::replica) fn give_up_unconfirmed(&mut self, peer: usize, start: Option<Incarnation>) {
+    pub(in crate::replica) fn give_up_unconfirmed(&mut self, peer: PeerIndex, start: Option<Incarnation>) {
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.in_sync_with == Some(peer)) {
             write.in_sync_with = None;
         }
@@ -302,7 +303,7 @@ impl Resource {
 
     /// Marks unacknowledged writes out of sync when the peer loses its disk. Its negative acks might arrive only after
     /// its next disk has received the bitmap.
-    pub(in crate::replica) fn mark_unacknowledged(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn mark_unacknowledged(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.volume == volume && !write.completed) {
             // If the local write fails, the lost disk's copy must not count as success: that disk may return before it
             // is known to be outdated.
@@ -317,7 +318,7 @@ impl Resource {
     }
 
     /// Handles writes that the peer will never confirm: keeps them for retransmission or marks them out of sync.
-    pub(in crate::replica) fn give_up_writes(&mut self, peer: usize, writes: Vec<usize>) {
+    pub(in crate::replica) fn give_up_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));
@@ -345,7 +346,7 @@ impl Resource {
     }
 
     /// True if no application write or flush is in flight on the volume.
-    pub(in crate::replica) fn is_quiet(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn is_quiet(&self, volume: VolumeIndex) -> bool {
         self.volumes[volume].writes_running == 0 && self.volumes[volume].flushes.is_empty()
     }
 }

@@ -53,6 +53,7 @@ use crate::replica::action::{Area, DiskOperation};
 use crate::replica::connection::link::Phase;
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
 use crate::replica::volume::{Owner, Pending};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
@@ -74,7 +75,7 @@ const VERSION_MIN: u32 = 100;
 
 impl Resource {
     /// Whether this node and that peer may be Primary at once.
-    pub(in crate::replica) fn allows_two_primaries(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn allows_two_primaries(&self, peer: PeerIndex) -> bool {
         let settings = &self.peers[peer].settings;
         let is_new_enough = self.peers[peer].link().is_none_or(|link| {
             let is_agreed = matches!(link.phase, Phase::Up);
@@ -85,32 +86,32 @@ impl Resource {
     }
 
     /// True if dual-Primary mode lets this node write without waiting for the peer's writes to finish.
-    pub(in crate::replica) fn may_write_beside(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn may_write_beside(&self, peer: PeerIndex) -> bool {
         let is_there = self.peers[peer].link().is_some() && self.peers[peer].role == Role::Primary;
         is_there && self.allows_two_primaries(peer)
     }
 
     /// The most writes in one epoch. Kernel DRBD never confirms an epoch in which it rejected a write, so each write
     /// that may be rejected gets its own.
-    pub(in crate::replica) fn epoch_writes_max(&self, peer: usize) -> usize {
+    pub(in crate::replica) fn epoch_writes_max(&self, peer: PeerIndex) -> usize {
         let may_be_refused = self.may_write_beside(peer) && !self.decides(peer);
         if may_be_refused { 1 } else { self.peers[peer].settings.epoch_writes_max as usize }
     }
 
-    fn decides(&self, peer: usize) -> bool {
+    fn decides(&self, peer: PeerIndex) -> bool {
         self.allows_two_primaries(peer) && self.peers[peer].link().is_some_and(|link| link.resolve)
     }
 
     /// Processes a data stream packet in sequence. On the deciding node, a write waits until the peer's earlier packets
     /// on the meta stream have arrived.
-    pub(in crate::replica) fn take_in_turn(&mut self, peer: usize, number: VolumeNumber, packet: Packet) {
+    pub(in crate::replica) fn take_in_turn(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
         let sequence = match &packet {
             Packet::Data(data) => Some(data.sequence),
             Packet::Trim(trim) | Packet::Zeroes(trim) => Some(trim.sequence),
             Packet::WriteSame(pattern) => Some(pattern.range.sequence),
             _ => None,
         };
-        let volume = self.volumes.iter().position(|volume| volume.settings.number == number);
+        let volume = self.volumes.position(|volume| volume.settings.number == number);
         if let (Some(sequence), Some(volume)) = (sequence, volume) {
             let is_early = is_after(sequence.wrapping_sub(1), self.peers[peer].volumes[volume].peer_sequence);
             if is_early && self.decides(peer) {
@@ -126,7 +127,7 @@ impl Resource {
     }
 
     /// Records the highest sequence number received from the peer.
-    pub(in crate::replica) fn note_sequence(&mut self, volume: usize, peer: usize, sequence: u32) {
+    pub(in crate::replica) fn note_sequence(&mut self, volume: VolumeIndex, peer: PeerIndex, sequence: u32) {
         let known = &mut self.peers[peer].volumes[volume].peer_sequence;
         if is_after(sequence, *known) {
             *known = sequence;
@@ -134,7 +135,7 @@ impl Resource {
     }
 
     /// Retries the write held back by `take_in_turn`, after a packet arrived on the meta stream.
-    pub(in crate::replica) fn resume_early(&mut self, peer: usize) {
+    pub(in crate::replica) fn resume_early(&mut self, peer: PeerIndex) {
         let Some((since, number, packet)) = self.peers[peer].link_mut().and_then(|link| link.early.take()) else {
             return;
         };
@@ -150,7 +151,12 @@ impl Resource {
 
     /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
     /// node.
-    pub(in crate::replica) fn rival(&self, volume: usize, peer: usize, range: SectorRange) -> Option<usize> {
+    pub(in crate::replica) fn rival(
+        &self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        range: SectorRange,
+    ) -> Option<WriteKey> {
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None })
             .find(|write| matches!(self.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.decides(peer))
@@ -158,13 +164,13 @@ impl Resource {
 
     /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
     /// acknowledges the local write, which may depend on a packet that this node has not read yet.
-    pub(in crate::replica) fn is_contested(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn is_contested(&self, peer: PeerIndex) -> bool {
         self.role == Role::Primary
             && self.peer_writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
     }
 
     /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
-    pub(in crate::replica) fn contest(&mut self, write: usize, own: usize) {
+    pub(in crate::replica) fn contest(&mut self, write: PeerWriteKey, own: WriteKey) {
         let state = &mut self.peer_writes[write];
         state.contest = Some(Contest::Undecided);
         let (peer, epoch) = (state.peer, state.epoch);
@@ -177,13 +183,13 @@ impl Resource {
     }
 
     /// Decides the peer writes that conflict with `own`, after `own` has completed on the local disk.
-    pub(in crate::replica) fn judge_contenders(&mut self, own: usize) {
+    pub(in crate::replica) fn judge_contenders(&mut self, own: WriteKey) {
         for write in self.writes[own].contenders.clone() {
             self.judge_conflict(write, own);
         }
     }
 
-    fn judge_conflict(&mut self, write: usize, own: usize) {
+    fn judge_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
         let rival = &self.writes[own];
         let theirs = &self.peer_writes[write];
         let (volume, range) = (theirs.volume, theirs.range);
@@ -202,7 +208,7 @@ impl Resource {
 
     /// Fails a conflicting peer write because the local write failed. That write covers nothing, and nothing else will
     /// be written.
-    fn fail_contender(&mut self, write: usize) {
+    fn fail_contender(&mut self, write: PeerWriteKey) {
         self.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
         let range = self.peer_writes[write].range;
         let (offset, bytes) = (range.start.byte(), range.bytes());
@@ -210,7 +216,7 @@ impl Resource {
         self.finish_peer_write(write, Err(DiskError { operation: "write", offset, bytes, reason }));
     }
 
-    fn tell_contender(&mut self, write: usize, word: fn(BlockAck) -> Packet) {
+    fn tell_contender(&mut self, write: PeerWriteKey, word: fn(BlockAck) -> Packet) {
         let state = &mut self.peer_writes[write];
         state.contest = Some(Contest::Told);
         let (volume, peer, range, block_id) = (state.volume, state.peer, state.range, state.block_id);
@@ -221,7 +227,7 @@ impl Resource {
     }
 
     /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
-    pub(in crate::replica) fn on_contest_flushed(&mut self, write: usize, result: Result<(), DiskError>) {
+    pub(in crate::replica) fn on_contest_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
         let state = &self.peer_writes[write];
         let (volume, is_over) = (state.volume, state.contest == Some(Contest::Flushing { is_over: true }));
         let is_wanted = !state.orphaned;
@@ -242,20 +248,20 @@ impl Resource {
     }
 
     /// Drops the peer writes that conflicted with `own` once `own` is acknowledged: the peer has finished them by then.
-    pub(in crate::replica) fn dismiss_contenders(&mut self, own: usize) {
+    pub(in crate::replica) fn dismiss_contenders(&mut self, own: WriteKey) {
         for write in std::mem::take(&mut self.writes[own].contenders) {
             self.end_contest(write);
         }
     }
 
-    fn end_contest(&mut self, write: usize) {
+    fn end_contest(&mut self, write: PeerWriteKey) {
         match &mut self.peer_writes[write].contest {
             Some(Contest::Flushing { is_over }) => *is_over = true,
             _ => self.withdraw_peer_write(write),
         }
     }
 
-    fn withdraw_peer_write(&mut self, write: usize) {
+    fn withdraw_peer_write(&mut self, write: PeerWriteKey) {
         let state = self.peer_writes.remove(write);
         let mut steps = Vec::new();
         self.peers[state.peer].receive.withdraw(state.epoch, &mut steps);
@@ -263,7 +269,7 @@ impl Resource {
     }
 
     /// Drops a lost peer's conflicting writes, since no decision can be sent any more.
-    pub(in crate::replica) fn forget_contenders(&mut self, peer: usize) {
+    pub(in crate::replica) fn forget_contenders(&mut self, peer: PeerIndex) {
         let writes = self.peer_writes.iter().filter(|(_, write)| write.contest.is_some() && write.peer == peer);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
             self.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
@@ -272,17 +278,17 @@ impl Resource {
     }
 
     /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
-    pub(in crate::replica) fn pass_local_writes(&mut self, write: usize) {
+    pub(in crate::replica) fn pass_local_writes(&mut self, write: PeerWriteKey) {
         let (volume, peer, range) = {
             let state = &self.peer_writes[write];
             (state.volume, state.peer, state.range)
         };
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite);
-        let own: Vec<usize> =
+        let own: Vec<WriteKey> =
             own.into_iter().filter_map(|it| if let Owner::Write(own) = it { Some(own) } else { None }).collect();
         let needs_log = self.peer_writes[write].for_diskless;
         let waiting = own.iter().copied().filter(|own| self.writes[*own].local == Local::Waiting);
-        let waiting: Vec<usize> = waiting.collect();
+        let waiting: Vec<WriteKey> = waiting.collect();
         self.go_behind(volume, &waiting);
         for own in own {
             if self.writes[own].net[peer] == Net::Retry && self.writes[own].local != Local::Running {
@@ -294,7 +300,7 @@ impl Resource {
         }
     }
 
-    fn go_behind(&mut self, volume: usize, writes: &[usize]) {
+    fn go_behind(&mut self, volume: VolumeIndex, writes: &[WriteKey]) {
         let list: Vec<_> = writes
             .iter()
             .map(|&write| {
@@ -317,7 +323,7 @@ impl Resource {
 
     /// Unpins the extents of waiting local writes, because a peer write ahead of them needs an activity log slot. The
     /// peer is diskless, so the range is out of sync in any case.
-    fn unpin_waiting(&mut self, volume: usize, range: SectorRange) {
+    fn unpin_waiting(&mut self, volume: VolumeIndex, range: SectorRange) {
         for owner in self.volumes[volume].conflicts.holders(range, Kind::LocalWrite) {
             if let Owner::Write(own) = owner
                 && self.writes[own].local == Local::Waiting
@@ -331,7 +337,7 @@ impl Resource {
     }
 
     /// Handles Superseded: the peer's write covers the local one, which counts as written there and then overwritten.
-    pub(in crate::replica) fn on_superseded(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
+    pub(in crate::replica) fn on_superseded(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.withdraw_write(write, peer);
             self.on_net(write, peer, Net::Written);
@@ -341,7 +347,7 @@ impl Resource {
     }
 
     /// Handles RetryWrite: the peer's write goes first. It is in flight, or has arrived and waits for the local one.
-    pub(in crate::replica) fn on_retry(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
+    pub(in crate::replica) fn on_retry(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.withdraw_write(write, peer);
             self.on_net(write, peer, Net::Retry);
@@ -350,7 +356,7 @@ impl Resource {
         }
     }
 
-    fn withdraw_write(&mut self, write: usize, peer: usize) {
+    fn withdraw_write(&mut self, write: WriteKey, peer: PeerIndex) {
         let epoch = self.leave_epoch(write, peer);
         if let Some(barrier) = epoch.and_then(|epoch| self.peers[peer].log.withdraw(epoch, write)) {
             self.send_connection(peer, Stream::Data, &Packet::Barrier(barrier));
@@ -359,10 +365,10 @@ impl Resource {
 
     /// Restarts a write that got RetryWrite, once its local I/O is done and the conflicting peer write has arrived.
     /// Returns true if a new write has replaced it.
-    pub(in crate::replica) fn do_anew(&mut self, write: usize) -> bool {
+    pub(in crate::replica) fn do_anew(&mut self, write: WriteKey) -> bool {
         let state = &self.writes[write];
         let is_sent_back = state.net.contains(&Net::Retry) && state.local != Local::Running;
-        let theirs = |volume: usize, range| self.volumes[volume].conflicts.holders(range, Kind::PeerWrite);
+        let theirs = |volume: VolumeIndex, range| self.volumes[volume].conflicts.holders(range, Kind::PeerWrite);
         if !is_sent_back || theirs(state.volume, state.range).is_empty() {
             return false;
         }
@@ -373,12 +379,12 @@ impl Resource {
     /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
     /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
     /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
-    pub(in crate::replica) fn is_in_the_way(&self, write: usize) -> bool {
+    pub(in crate::replica) fn is_in_the_way(&self, write: WriteKey) -> bool {
         let state = &self.writes[write];
-        let is_gone = |peer: usize| {
+        let is_gone = |peer: PeerIndex| {
             self.peers[peer].link().is_none() && state.epoch[peer].is_none() && self.allows_two_primaries(peer)
         };
-        (0..self.peers.len()).any(is_gone)
+        self.peers.indices().any(is_gone)
             && !self.volumes[state.volume].conflicts.holders(state.range, Kind::PeerWrite).is_empty()
     }
 
@@ -394,7 +400,7 @@ impl Resource {
 
     /// Replaces a write with a copy queued behind all waiting I/O. Its extents stay pinned, because the disks differ
     /// until it is redone.
-    pub(in crate::replica) fn restart_behind(&mut self, old: usize) {
+    pub(in crate::replica) fn restart_behind(&mut self, old: WriteKey) {
         let state = &mut self.writes[old];
         let (volume, range) = (state.volume, state.range);
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
@@ -415,7 +421,7 @@ impl Resource {
     }
 
     /// After a disconnect, stops writes that got RetryWrite from waiting for a peer write that never arrived.
-    pub(in crate::replica) fn give_up_retries(&mut self, peer: usize) {
+    pub(in crate::replica) fn give_up_retries(&mut self, peer: PeerIndex) {
         let writes = self.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
             self.on_net(write, peer, Net::Lost);

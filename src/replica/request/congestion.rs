@@ -24,6 +24,7 @@ use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::resync::Resync;
 use crate::replica::settings::OnCongestion;
 use crate::replica::state::View;
@@ -51,7 +52,7 @@ pub(in crate::replica) enum CatchUp {
 
 impl Resource {
     /// Applies `on-congestion` before a write is sent: goes Ahead or disconnects if too much is in flight.
-    pub(in crate::replica) fn relieve_congestion(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn relieve_congestion(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let policy = self.peers[peer].settings.congestion.policy;
         if policy == OnCongestion::Block || !self.may_pull_ahead(volume, peer) || !self.is_congested(volume, peer) {
             return;
@@ -66,7 +67,7 @@ impl Resource {
         }
     }
 
-    fn may_pull_ahead(&self, volume: usize, peer: usize) -> bool {
+    fn may_pull_ahead(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         use ConnectionState as C;
         let view = self.view(volume, peer);
         let stable = matches!(view.conn, C::Connected | C::SyncSource | C::PausedSyncS | C::VerifyS | C::VerifyT);
@@ -76,14 +77,14 @@ impl Resource {
         stable && view.disk == DiskState::UpToDate && self.version(peer) >= VERSION_MIN && !asked
     }
 
-    fn is_congested(&self, volume: usize, peer: usize) -> bool {
+    fn is_congested(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let limits = self.peers[peer].settings.congestion;
         let in_flight = self.peers[peer].volumes[volume].in_flight_sectors;
         let active = self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.log.pinned_count());
         (limits.fill_sectors > 0 && in_flight >= limits.fill_sectors) || active >= limits.extents as usize
     }
 
-    fn pull_ahead(&mut self, volume: usize, peer: usize) {
+    fn pull_ahead(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.close_epoch(peer);
         let view = self.view(volume, peer);
         let at = &mut self.peers[peer].volumes[volume];
@@ -100,7 +101,7 @@ impl Resource {
 
     /// Announces all out-of-sync ranges to the peer. Later writes are announced only where no bit is set, and the peer
     /// may lack bits that a handshake left without a resync.
-    fn announce_marks(&mut self, volume: usize, peer: usize) {
+    fn announce_marks(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let mut from = 0;
         while let Some(range) = self.next_range(volume, peer, from, u64::MAX) {
             self.send_out_of_sync(volume, peer, range);
@@ -109,15 +110,15 @@ impl Resource {
     }
 
     /// True if resync requests are cancelled rather than served, because this source is Ahead.
-    pub(in crate::replica) fn puts_off(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn puts_off(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.view(volume, peer).conn == ConnectionState::Ahead && self.version(peer) >= VERSION_OF_CANCEL
     }
 
     /// Cancels a resync request. The target may request the range again later.
     pub(in crate::replica) fn cancel_resync_read(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         range: SectorRange,
         block_id: BlockId,
     ) {
@@ -127,7 +128,7 @@ impl Resource {
 
     /// Announces a range again if it is marked locally. The target cleared its bits for a mirrored write, but the range
     /// may have been rewritten here since.
-    pub(in crate::replica) fn announce_again(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(in crate::replica) fn announce_again(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let (first, end) = range.blocks_touched();
         let marked = self.volumes[volume]
@@ -140,7 +141,7 @@ impl Resource {
     }
 
     /// Starts the resync of an Ahead volume, `BREATH` after everything sent earlier is confirmed.
-    pub(in crate::replica) fn settle_ahead(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn settle_ahead(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.view(volume, peer).conn != ConnectionState::Ahead {
             return;
         }
@@ -158,12 +159,12 @@ impl Resource {
         }
     }
 
-    fn is_calm(&self, volume: usize, peer: usize) -> bool {
+    fn is_calm(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let serves = self.resync_reads.iter().any(|(_, read)| read.is_for(volume, peer));
         self.peers[peer].volumes[volume].in_flight_sectors == 0 && !serves
     }
 
-    pub(in crate::replica) fn ahead_deadline(&self, volume: usize, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn ahead_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
         match self.peers[peer].volumes[volume].catch_up {
             CatchUp::At(due) if self.view(volume, peer).conn == ConnectionState::Ahead => Some(due),
             _ => None,
@@ -172,7 +173,7 @@ impl Resource {
 
     /// Handles the source going Ahead. Resync data already sent is still written and confirmed, but the resync does not
     /// finish, and the source's next resync UUID replaces the current one.
-    pub(in crate::replica) fn fall_behind(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn fall_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let at = &mut self.peers[peer].volumes[volume];
         at.name_is_overtaken = true;
         if let Some(target) = at.resync.as_mut().and_then(Resync::target) {

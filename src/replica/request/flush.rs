@@ -13,6 +13,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation, RequestError};
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::{Request, RequestKind};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::PEERS_MAX;
 use crate::replica::volume::Pending;
 use crate::wire::packet::ReplicationProtocol;
@@ -38,7 +39,7 @@ pub(in crate::replica) struct Flush {
 
 impl Flush {
     /// Makes the flush wait for the epochs before `epoch`, after the writes that it covers were resent to the peer.
-    pub(in crate::replica) fn wait_for(&mut self, peer: usize, epoch: u64) {
+    pub(in crate::replica) fn wait_for(&mut self, peer: PeerIndex, epoch: u64) {
         self.epochs[peer] = epoch;
     }
 
@@ -48,9 +49,9 @@ impl Flush {
 }
 
 impl Resource {
-    pub(in crate::replica) fn begin_flush(&mut self, id: RequestId, volume: usize) {
+    pub(in crate::replica) fn begin_flush(&mut self, id: RequestId, volume: VolumeIndex) {
         let mut epochs = [0; PEERS_MAX];
-        for (peer, epoch) in epochs.iter_mut().enumerate().take(self.peers.len()) {
+        for (peer, epoch) in self.peers.indices().zip(epochs.iter_mut()) {
             self.close_epoch(peer);
             if !Mutant::FlushSkipsPeer.active() {
                 *epoch = self.peers[peer].log.open();
@@ -74,7 +75,7 @@ impl Resource {
 
     pub(in crate::replica) fn on_local_flush(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         flush: usize,
         result: Result<(), crate::replica::event::DiskError>,
     ) {
@@ -91,7 +92,7 @@ impl Resource {
 
     /// Tries to complete all flushes, after an epoch confirmation or a lost connection.
     pub(in crate::replica) fn settle_flushes(&mut self) {
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             let flushes: Vec<usize> = self.volumes[volume].flushes.iter().map(|(flush, _)| flush).collect();
             for flush in flushes {
                 self.try_complete_flush_now(volume, flush);
@@ -100,29 +101,29 @@ impl Resource {
     }
 
     /// Unfreezes a flush and tries to complete it.
-    pub(in crate::replica) fn try_complete_flush(&mut self, volume: usize, flush: usize) {
+    pub(in crate::replica) fn try_complete_flush(&mut self, volume: VolumeIndex, flush: usize) {
         if let Some(state) = self.volumes[volume].flushes.get_mut(flush) {
             state.frozen = false;
         }
         self.try_complete_flush_now(volume, flush);
     }
 
-    fn try_complete_flush_now(&mut self, volume: usize, flush: usize) {
+    fn try_complete_flush_now(&mut self, volume: VolumeIndex, flush: usize) {
         let Some(state) = self.volumes[volume].flushes.get(flush) else { return };
         if state.frozen || state.local == Local::Running {
             return;
         }
         let (local, fails, starved) = (state.local, state.fails, state.starved);
         let is_here = local == Local::Done && self.volumes[volume].disk_state == DiskState::UpToDate;
-        let awaits = |peer: usize| {
+        let awaits = |peer: PeerIndex| {
             let counts = !is_here || self.peers[peer].settings.protocol == ReplicationProtocol::C;
             counts && self.peers[peer].log.confirmed_before() < state.epochs[peer]
         };
-        if (0..self.peers.len()).any(awaits) {
+        if self.peers.indices().any(awaits) {
             return;
         }
         // Epochs also end when their connection does, and then the peer's replica does not count.
-        let is_there = (0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
+        let is_there = self.peers.indices().any(|peer| self.is_good_there(volume, peer));
         if !is_here && is_there && !fails && !self.volumes[volume].owed.is_empty() {
             // The peer gets the writes awaiting retransmission once the handshake is done.
             return;
@@ -139,7 +140,7 @@ impl Resource {
         let state = self.volumes[volume].flushes.remove(flush);
         if starved && !fails && self.reaches_data(volume) {
             // Admit the request again, since a handshake may be in progress.
-            let request = Request { id: state.id, volume, kind: RequestKind::Flush };
+            let request = Request { id: state.id, volume: volume.0, kind: RequestKind::Flush };
             return self.volumes[volume].blocked.push_front(request);
         }
         self.volumes[volume].is_missing_writes &= !state.is_last_to_fail;

@@ -35,6 +35,7 @@ use crate::model::ids::RequestId;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
 use conflicts::{Held, Kind};
 
 /// The largest data piece unless a peer has a lower limit: the maximum of protocol 100.
@@ -103,7 +104,7 @@ pub(super) enum Net {
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) parent: usize,
-    pub(super) volume: usize,
+    pub(super) volume: VolumeIndex,
     pub(super) range: SectorRange,
     pub(super) content: Content,
     pub(super) fua: bool,
@@ -126,13 +127,13 @@ pub(super) struct Write {
     /// True if this is a retry, so an earlier attempt may be on a disk.
     pub(super) is_repeated: bool,
     /// The resync target that already has this write. Its bits are cleared once the local write is done.
-    pub(super) in_sync_with: Option<usize>,
+    pub(super) in_sync_with: Option<PeerIndex>,
     /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
-    pub(super) contenders: Vec<usize>,
+    pub(super) contenders: Vec<PeerWriteKey>,
 }
 
 impl Write {
-    pub(super) fn new(parent: usize, volume: usize, range: SectorRange, content: Content, fua: bool) -> Self {
+    pub(super) fn new(parent: usize, volume: VolumeIndex, range: SectorRange, content: Content, fua: bool) -> Self {
         Self {
             parent,
             volume,
@@ -163,7 +164,7 @@ impl Resource {
         if self.role != Role::Primary {
             return self.reply(request.id, Err(RequestError::NotPrimary));
         }
-        let volume = request.volume;
+        let volume = VolumeIndex(request.volume);
         if !self.volumes[volume].blocked.is_empty() || self.must_wait(&request) {
             self.volumes[volume].blocked.push_back(request);
             return;
@@ -172,7 +173,7 @@ impl Resource {
     }
 
     /// Whether no request may begin now.
-    pub(super) fn is_blocked(&self, volume: usize) -> bool {
+    pub(super) fn is_blocked(&self, volume: VolumeIndex) -> bool {
         self.suspended
             || self.suspended_no_data
             || self.door.is_frozen()
@@ -183,11 +184,11 @@ impl Resource {
 
     /// True if writes must wait while it is decided, or made durable, which node's data is current. This also applies
     /// to admitted writes that waited for their range or the log.
-    pub(super) fn is_undecided(&self, volume: usize) -> bool {
+    pub(super) fn is_undecided(&self, volume: VolumeIndex) -> bool {
         use ConnectionState as C;
         let state = &self.volumes[volume];
         let undecided = matches!(state.disk_state, DiskState::Attaching | DiskState::Negotiating);
-        let exchanging = (0..self.peers.len()).any(|peer| {
+        let exchanging = self.peers.indices().any(|peer| {
             let view = self.view(volume, peer);
             // While the future target may hold the current generation as good, acknowledge no write that it would lack.
             let equal = self.version(peer) < 96 || self.peers[peer].volumes[volume].target_may_be_done;
@@ -197,7 +198,7 @@ impl Resource {
         target_is_pending || undecided || exchanging || self.keeps_writes()
     }
 
-    pub(super) fn settle_blocked(&mut self, volume: usize) {
+    pub(super) fn settle_blocked(&mut self, volume: VolumeIndex) {
         self.send_owed(volume);
         if !self.volumes[volume].postponed.is_empty() && !self.is_undecided(volume) {
             for write in std::mem::take(&mut self.volumes[volume].postponed) {
@@ -215,7 +216,8 @@ impl Resource {
     /// Whether a request may not begin now.
     fn must_wait(&self, request: &Request) -> bool {
         let range = request.kind.range();
-        self.is_blocked(request.volume) || range.is_some_and(|range| self.is_beyond_durable_end(request.volume, range))
+        let volume = VolumeIndex(request.volume);
+        self.is_blocked(volume) || range.is_some_and(|range| self.is_beyond_durable_end(volume, range))
     }
 
     fn begin_request(&mut self, request: Request) {
@@ -223,6 +225,7 @@ impl Resource {
             return self.reply(request.id, Err(RequestError::NotPrimary));
         }
         let Request { id, volume, kind } = request;
+        let volume = VolumeIndex(volume);
         if kind.range().is_some_and(|range| range.end().0 > self.volumes[volume].device_sectors) {
             return self.reply(id, Err(RequestError::BeyondEnd));
         }
@@ -255,7 +258,7 @@ impl Resource {
         self.actions.push(Action::Reply { id, result });
     }
 
-    fn begin_write(&mut self, id: RequestId, volume: usize, range: SectorRange, content: &Content, fua: bool) {
+    fn begin_write(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange, content: &Content, fua: bool) {
         let most = self.piece_sectors(volume, content);
         if !self.reaches_data(volume) {
             // Fail the write: no up-to-date replica is reachable.
@@ -273,9 +276,9 @@ impl Resource {
         }
     }
 
-    fn piece_sectors(&self, volume: usize, content: &Content) -> u64 {
-        let peers = (0..self.peers.len()).filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
-        let limit = |peer: usize| self.piece_limit(volume, peer, content);
+    fn piece_sectors(&self, volume: VolumeIndex, content: &Content) -> u64 {
+        let peers = self.peers.indices().filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
+        let limit = |peer: PeerIndex| self.piece_limit(volume, peer, content);
         let most = match content {
             Content::Data(_) => PIECE_BYTES,
             Content::Zeroes { .. } => ZERO_PIECE_BYTES,
@@ -284,14 +287,14 @@ impl Resource {
     }
 
     /// The most bytes of this kind of content that the peer accepts in one packet.
-    pub(super) fn piece_limit(&self, volume: usize, peer: usize, content: &Content) -> u64 {
+    pub(super) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
         match content {
             Content::Data(_) => u64::from(self.peers[peer].volumes[volume].max_request_bytes),
             Content::Zeroes { unmap } => self.zero_piece_bytes(volume, peer, *unmap),
         }
     }
 
-    fn begin_piece(&mut self, parent: usize, volume: usize, range: SectorRange, content: Content, fua: bool) {
+    fn begin_piece(&mut self, parent: usize, volume: VolumeIndex, range: SectorRange, content: Content, fua: bool) {
         let write = self.writes.insert(Write::new(parent, volume, range, content, fua));
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(write));
         self.writes[write].held = Some(held);
@@ -304,7 +307,7 @@ impl Resource {
 
     /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
     /// queue. The first attempt is retired when its epoch is confirmed.
-    pub(super) fn restart_write(&mut self, old: usize) {
+    pub(super) fn restart_write(&mut self, old: WriteKey) {
         let state = &mut self.writes[old];
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
         let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));
@@ -319,7 +322,7 @@ impl Resource {
     }
 
     /// Continues a write whose range lock is granted: pins its extents and submits it, or waits for the activity log.
-    pub(super) fn admit_write(&mut self, write: usize) {
+    pub(super) fn admit_write(&mut self, write: WriteKey) {
         let Some(state) = self.writes.get(write) else { return };
         let (volume, range, pin) = (state.volume, state.range, state.pin);
         let waits_elsewhere = state.waiting_for_log || self.volumes[volume].postponed.contains(&write);
@@ -342,7 +345,7 @@ impl Resource {
     }
 
     /// Resumes a write that waited for `is_undecided` to clear. The disk in whose log it was pinned may be gone.
-    fn resume_postponed(&mut self, write: usize) {
+    fn resume_postponed(&mut self, write: WriteKey) {
         let Write { volume, pin, .. } = self.writes[write];
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         if pin.is_some() && pin == incarnation && self.has_its_sectors(write) {
@@ -353,13 +356,13 @@ impl Resource {
         }
     }
 
-    fn has_its_sectors(&self, write: usize) -> bool {
+    fn has_its_sectors(&self, write: WriteKey) -> bool {
         let state = &self.writes[write];
         state.held.is_some_and(|held| self.volumes[state.volume].conflicts.is_running(held))
     }
 
     /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
-    pub(super) fn unpin(&mut self, write: usize) {
+    pub(super) fn unpin(&mut self, write: WriteKey) {
         let state = &mut self.writes[write];
         let (volume, range) = (state.volume, state.range);
         if let Some(incarnation) = state.pin.take() {
@@ -368,7 +371,7 @@ impl Resource {
     }
 
     /// Submits a write to the local disk and the peers, once it has its range and extents.
-    pub(super) fn submit_write(&mut self, write: usize) {
+    pub(super) fn submit_write(&mut self, write: WriteKey) {
         let Write { volume, range, .. } = self.writes[write];
         self.writes[write].waiting_for_log = false;
         if !self.has_its_sectors(write) {
@@ -380,7 +383,7 @@ impl Resource {
             return;
         }
         self.volumes[volume].writes_running += 1;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             self.submit_to_peer(write, volume, peer, range);
         }
         if self.volumes[volume].has_disk() {
@@ -394,7 +397,7 @@ impl Resource {
         self.try_complete(write);
     }
 
-    fn submit_to_peer(&mut self, write: usize, volume: usize, peer: usize, range: SectorRange) {
+    fn submit_to_peer(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         if self.view(volume, peer).replicates() {
             self.relieve_congestion(volume, peer);
         }
@@ -416,7 +419,7 @@ impl Resource {
         }
     }
 
-    fn submit_to_disk(&mut self, write: usize, volume: usize, range: SectorRange) {
+    fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
         let fua = self.writes[write].fua;
         let offset = range.start.byte();
         let operation = match &self.writes[write].content {
@@ -433,7 +436,7 @@ impl Resource {
     }
 
     /// Issues a disk operation. One that would overwrite data that the undo snapshot has not saved yet is held back.
-    pub(super) fn disk_operation(&mut self, volume: usize, pending: Pending, operation: DiskOperation) {
+    pub(super) fn disk_operation(&mut self, volume: VolumeIndex, pending: Pending, operation: DiskOperation) {
         let ticket = self.ticket(pending);
         self.volumes[volume].in_flight += 1;
         if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
@@ -445,7 +448,7 @@ impl Resource {
     }
 
     /// Marks a range out of sync in every bitmap slot, including unassigned ones. Returns the number of newly set bits.
-    pub(super) fn mark_out_of_sync(&mut self, volume: usize, range: SectorRange) -> u64 {
+    pub(super) fn mark_out_of_sync(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
         self.spoil_resync_writes(volume, range);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return 0 };
         let (first, end) = range.blocks_touched();
@@ -456,7 +459,7 @@ impl Resource {
     }
 
     /// Marks a replicated write in the other bitmap slots, which no peer owns yet.
-    fn mark_unallocated(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    fn mark_unallocated(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| disk.bitmap.slots() > 1) else { return };
         let slot = disk.slot(node);

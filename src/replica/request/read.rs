@@ -20,6 +20,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation, RequestError};
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::settings::ReadBalancing;
 use crate::replica::state::View;
 use crate::replica::volume::{Owner, Pending};
@@ -36,14 +37,14 @@ enum Piece {
     Waiting,
     Local,
     Remote {
-        peer: usize,
+        peer: PeerIndex,
         since: Instant,
     },
     Done(Bytes),
 }
 
 impl Piece {
-    fn is_asked_of(&self, asked: usize) -> bool {
+    fn is_asked_of(&self, asked: PeerIndex) -> bool {
         matches!(self, Self::Remote { peer, .. } if *peer == asked)
     }
 }
@@ -52,7 +53,7 @@ impl Piece {
 #[derive(Debug)]
 pub(in crate::replica) struct Read {
     id: RequestId,
-    volume: usize,
+    volume: VolumeIndex,
     /// Per piece: its range, its state, whether it failed locally, and whether it failed on the peer.
     pieces: Vec<(SectorRange, Piece, bool, bool)>,
     left: usize,
@@ -63,10 +64,10 @@ pub(in crate::replica) struct Read {
 #[derive(Debug)]
 pub(in crate::replica) struct LateRead {
     id: RequestId,
-    volume: usize,
+    volume: VolumeIndex,
     bytes: Vec<Bytes>,
     /// The write pieces that it waits for.
-    seen: Vec<usize>,
+    seen: Vec<WriteKey>,
 }
 
 /// Packs the indexes of a read and one of its pieces into a key for tickets and block IDs.
@@ -75,7 +76,7 @@ const fn key(read: usize, piece: usize) -> usize {
 }
 
 impl Resource {
-    pub(in crate::replica) fn begin_read(&mut self, id: RequestId, volume: usize, range: SectorRange) {
+    pub(in crate::replica) fn begin_read(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange) {
         let most = PIECE_BYTES.min(self.remote_read_bytes(volume)) / SECTOR_BYTES;
         let count = range.sectors.div_ceil(most);
         let pieces: Vec<_> = (0..count)
@@ -96,40 +97,39 @@ impl Resource {
         }
     }
 
-    fn remote_read_bytes(&self, volume: usize) -> u64 {
-        let connected =
-            (0..self.peers.len()).filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
+    fn remote_read_bytes(&self, volume: VolumeIndex) -> u64 {
+        let connected = self.peers.indices().filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
         connected
             .map(|peer| u64::from(self.peers[peer].volumes[volume].max_request_bytes))
             .min()
             .map_or(PIECE_BYTES, |bytes| bytes.max(32 << 10))
     }
 
-    pub(in crate::replica) fn read_volume(&self, key: usize) -> usize {
+    pub(in crate::replica) fn read_volume(&self, key: usize) -> VolumeIndex {
         self.reads[key >> 12].volume
     }
 
     /// The number of application reads without a reply.
-    pub(in crate::replica) fn reads_pending(&self, volume: usize) -> usize {
+    pub(in crate::replica) fn reads_pending(&self, volume: VolumeIndex) -> usize {
         let late = self.late_reads.iter().filter(|read| read.volume == volume).count();
         late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
     }
 
     /// The number of read pieces requested from the peer and still outstanding.
-    pub(in crate::replica) fn remote_pieces(&self, volume: usize, peer: usize) -> u64 {
+    pub(in crate::replica) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let reads = self.reads.iter().filter(|(_, read)| read.volume == volume);
         reads.flat_map(|(_, read)| &read.pieces).filter(|(_, piece, ..)| piece.is_asked_of(peer)).count() as u64
     }
 
     /// True if the local disk has current data for the whole range.
-    fn may_read_locally(&self, volume: usize, range: SectorRange) -> bool {
+    fn may_read_locally(&self, volume: VolumeIndex, range: SectorRange) -> bool {
         let state = &self.volumes[volume];
         let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
         if state.disk_state == DiskState::UpToDate {
             return true;
         }
         let (first, end) = range.blocks_touched();
-        let current = (0..self.peers.len()).find(|peer| self.view(volume, *peer).pdsk == DiskState::UpToDate);
+        let current = self.peers.indices().find(|peer| self.view(volume, *peer).pdsk == DiskState::UpToDate);
         let Some(peer) = current.filter(|_| state.disk_state == DiskState::Inconsistent) else { return false };
         // Only during a resync does the local bitmap include the peer's changes.
         if !matches!(self.view(volume, peer).conn, ConnectionState::SyncTarget | ConnectionState::PausedSyncT) {
@@ -139,8 +139,8 @@ impl Resource {
         disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end)
     }
 
-    fn good_peer(&self, volume: usize) -> Option<usize> {
-        (0..self.peers.len()).find(|peer| {
+    fn good_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+        self.peers.indices().find(|peer| {
             let view = self.view(volume, *peer);
             view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate
         })
@@ -148,7 +148,7 @@ impl Resource {
 
     /// True if `read-balancing` sends this read to the peer although the local disk is UpToDate. The peer must have
     /// every acknowledged write: nothing in the range is out of sync or in flight.
-    fn prefers_peer(&mut self, volume: usize, range: SectorRange) -> bool {
+    fn prefers_peer(&mut self, volume: VolumeIndex, range: SectorRange) -> bool {
         let policy = self.volumes[volume].settings.read_balancing;
         if policy == ReadBalancing::PreferLocal || self.volumes[volume].disk_state != DiskState::UpToDate {
             return false;
@@ -173,7 +173,7 @@ impl Resource {
         }
     }
 
-    fn has_all_of(&self, volume: usize, peer: usize, range: SectorRange) -> bool {
+    fn has_all_of(&self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return false };
         let (first, end) = range.blocks_touched();
         let slot = disk.slot(self.peers[peer].settings.node_id.index());
@@ -198,7 +198,7 @@ impl Resource {
         if !local_failed && !balanced && self.may_read_locally(volume, range) {
             self.reads[read].pieces[piece].1 = Piece::Local;
             self.volumes[volume].counters.sectors_read += range.sectors;
-            for peer in &mut self.peers {
+            for peer in self.peers.iter_mut() {
                 peer.volumes[volume].application_sectors += range.sectors;
             }
             let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
@@ -225,7 +225,7 @@ impl Resource {
     }
 
     /// Records when a read piece was requested from the peer, for `ko-count`.
-    fn note_asked(&mut self, read: usize, piece: usize, peer: usize) {
+    fn note_asked(&mut self, read: usize, piece: usize, peer: PeerIndex) {
         let since = self.now;
         self.reads[read].pieces[piece].1 = Piece::Remote { peer, since };
         if let Some(link) = self.peers[peer].link_mut() {
@@ -269,7 +269,7 @@ impl Resource {
                 // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
                 // would suppress the announcement of later writes.
                 let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
-                if !(0..self.peers.len()).any(|peer| is_source(self.view(volume, peer))) {
+                if !self.peers.indices().any(|peer| is_source(self.view(volume, peer))) {
                     self.mark_out_of_sync(volume, range);
                 }
                 self.on_data_error(volume, &error, Attempt::Read);
@@ -278,14 +278,14 @@ impl Resource {
         }
     }
 
-    fn remote_piece(&self, peer: usize, block_id: BlockId, sector: Sector) -> Option<(usize, usize)> {
+    fn remote_piece(&self, peer: PeerIndex, block_id: BlockId, sector: Sector) -> Option<(usize, usize)> {
         let key = usize::try_from(block_id.to_u64()).ok()?;
         let (read, piece) = (key >> 12, key & 0xfff);
         let state = self.reads.get(read)?.pieces.get(piece)?;
         (state.1.is_asked_of(peer) && state.0.start == sector).then_some((read, piece))
     }
 
-    pub(in crate::replica) fn on_data_reply(&mut self, volume: usize, peer: usize, reply: ReadReply) {
+    pub(in crate::replica) fn on_data_reply(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
         let Some((read, piece)) = self.remote_piece(peer, reply.block_id, reply.sector) else {
             let reason = format!("unexpected reply to a read of {}", reply.sector);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
@@ -300,7 +300,7 @@ impl Resource {
         self.end_piece(read, piece, Ok(reply.payload));
     }
 
-    pub(in crate::replica) fn on_data_refused(&mut self, _volume: usize, peer: usize, ack: &BlockAck) {
+    pub(in crate::replica) fn on_data_refused(&mut self, _volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some((read, piece)) = self.remote_piece(peer, ack.block_id, ack.sector) {
             self.forget_asked(read, piece);
             self.reads[read].pieces[piece].3 = true;
@@ -309,7 +309,7 @@ impl Resource {
     }
 
     /// Restarts the read pieces that were outstanding at a lost peer.
-    pub(in crate::replica) fn give_up_remote_reads(&mut self, peer: usize) {
+    pub(in crate::replica) fn give_up_remote_reads(&mut self, peer: PeerIndex) {
         let lost: Vec<(usize, usize)> = self
             .reads
             .iter()
@@ -341,7 +341,7 @@ impl Resource {
         if let Some(error) = state.failed {
             return self.reply(state.id, Err(error));
         }
-        let seen: Vec<usize> =
+        let seen: Vec<WriteKey> =
             state.pieces.iter().flat_map(|(range, ..)| self.unanswered_writes(state.volume, *range)).collect();
         let bytes = state.pieces.into_iter().map(|(_, piece, _, _)| match piece {
             Piece::Done(bytes) => bytes,
@@ -355,7 +355,7 @@ impl Resource {
     }
 
     /// The unacknowledged local write pieces that overlap `range` and may already be on a replica.
-    fn unanswered_writes(&self, volume: usize, range: SectorRange) -> Vec<usize> {
+    fn unanswered_writes(&self, volume: VolumeIndex, range: SectorRange) -> Vec<WriteKey> {
         let holders = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
         writes.filter(|write| self.writes[*write].local != Local::Waiting || self.writes[*write].is_repeated).collect()
@@ -363,7 +363,7 @@ impl Resource {
 
     /// Releases the reads that waited for this write piece. If it failed they fail too, since its data may be on no
     /// surviving replica.
-    pub(in crate::replica) fn answer_late_reads(&mut self, write: usize, failure: Option<RequestError>) {
+    pub(in crate::replica) fn answer_late_reads(&mut self, write: WriteKey, failure: Option<RequestError>) {
         if self.late_reads.is_empty() {
             return;
         }
@@ -377,7 +377,7 @@ impl Resource {
     }
 
     /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
-    pub(in crate::replica) fn hand_over_late_reads(&mut self, old: usize, new: usize) {
+    pub(in crate::replica) fn hand_over_late_reads(&mut self, old: WriteKey, new: WriteKey) {
         self.writes[new].is_repeated = true;
         let seen = self.late_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);

@@ -23,31 +23,32 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel};
 use crate::replica::connection::link::Link;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 
 /// The unconfirmed writes to resend if the peer reconnects in time.
 #[derive(Debug)]
 pub(in crate::replica) struct Kept {
     /// The incarnation of the peer's daemon that has all other writes.
     start: Incarnation,
-    writes: Vec<usize>,
+    writes: Vec<WriteKey>,
 }
 
 impl Resource {
     /// The peer's incarnation, if it has every acknowledged write and no disconnect or loss report is pending. Call it
     /// before the link ends.
-    pub(in crate::replica) fn start_in_step(&self, peer: usize, link: &Link) -> Option<Incarnation> {
-        let has_all = (0..self.volumes.len()).all(|volume| self.is_in_step(volume, peer));
+    pub(in crate::replica) fn start_in_step(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
+        let has_all = self.volumes.indices().all(|volume| self.is_in_step(volume, peer));
         link.start.filter(|_| has_all && !link.leaving && !self.awaits_manager())
     }
 
-    pub(in crate::replica) fn is_in_step(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_in_step(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }
 
     /// True if nothing has changed since the peer was lost, so that it can lack only its unconfirmed writes.
-    fn has_stood_still(&self, peer: usize) -> bool {
-        let is_unchanged = |volume: usize| {
+    fn has_stood_still(&self, peer: PeerIndex) -> bool {
+        let is_unchanged = |volume: VolumeIndex| {
             let state = &self.volumes[volume];
             let is_equal = |own: Tuple| own.bitmap.is_none() && own.changed_blocks == 0;
             state.disk_state == DiskState::UpToDate
@@ -55,24 +56,24 @@ impl Resource {
                 && self.own_tuple(volume, peer).is_some_and(is_equal)
         };
         let waits = self.role == Role::Primary && self.peers[peer].loss_told && !self.own_loss_told;
-        waits && self.commands.demotion.is_none() && (0..self.volumes.len()).all(is_unchanged)
+        waits && self.commands.demotion.is_none() && self.volumes.indices().all(is_unchanged)
     }
 
     /// Keeps the unconfirmed writes of an ended link for retransmission, if possible. Returns the writes that are not
     /// kept.
     pub(in crate::replica) fn keep(
         &mut self,
-        peer: usize,
+        peer: PeerIndex,
         start: Option<Incarnation>,
-        writes: Vec<usize>,
-    ) -> Vec<usize> {
+        writes: Vec<WriteKey>,
+    ) -> Vec<WriteKey> {
         let Some(start) = start.filter(|_| self.has_stood_still(peer) && !self.overlap(&writes)) else { return writes };
         self.peers[peer].kept = Some(Kept { start, writes });
         Vec::new()
     }
 
     /// True if any two acknowledged writes in the list overlap.
-    fn overlap(&self, writes: &[usize]) -> bool {
+    fn overlap(&self, writes: &[WriteKey]) -> bool {
         let answered = writes.iter().map(|write| &self.writes[*write]).filter(|write| write.completed);
         let mut places: Vec<_> =
             answered.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
@@ -87,20 +88,20 @@ impl Resource {
 
     /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
     /// set, so it may need no resync or UUID repair.
-    pub(in crate::replica) fn may_go_on_with(&self, peer: usize, verdict: Verdict, outcome: Outcome) -> bool {
+    pub(in crate::replica) fn may_go_on_with(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
         !self.peers[peer].loss_told || outcome == Outcome::NoSync && verdict.repair.is_none()
     }
 
     /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
     /// Called after each event.
-    pub(in crate::replica) fn settle_kept(&mut self, peer: usize) {
+    pub(in crate::replica) fn settle_kept(&mut self, peer: PeerIndex) {
         let Some(kept) = &self.peers[peer].kept else { return };
-        let volumes = || 0..self.volumes.len();
+        let volumes = || self.volumes.indices();
         let is_other = self.peers[peer].link().and_then(|link| link.start).is_some_and(|start| start != kept.start);
-        let has_changed = |volume: usize| {
+        let has_changed = |volume: VolumeIndex| {
             self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_in_step(volume, peer)
         };
-        let is_too_long = |write: &usize| {
+        let is_too_long = |write: &WriteKey| {
             let write = &self.writes[*write];
             self.piece_limit(write.volume, peer, &write.content) < write.range.bytes()
         };
@@ -113,7 +114,7 @@ impl Resource {
         }
     }
 
-    fn resend(&mut self, peer: usize) {
+    fn resend(&mut self, peer: PeerIndex) {
         let Some(Kept { mut writes, .. }) = self.peers[peer].kept.take() else { return };
         let name = self.peers[peer].settings.name.clone();
         self.log(
@@ -126,13 +127,13 @@ impl Resource {
         self.send_in_order(peer, writes);
         self.peers[peer].volumes.iter_mut().for_each(|at| at.generation_due = false);
         self.peers[peer].loss_told = false;
-        self.actions.push(Action::TellReturn { peer });
+        self.actions.push(Action::TellReturn { peer: peer.0 });
         self.stirred = true;
     }
 
     /// Marks the kept writes out of sync instead of resending them. For use during a state change; `stop_keeping`
     /// follows after the event.
-    pub(in crate::replica) fn mark_kept(&mut self, peer: usize) {
+    pub(in crate::replica) fn mark_kept(&mut self, peer: PeerIndex) {
         if let Some(writes) = self.peers[peer].kept.as_mut().map(|kept| std::mem::take(&mut kept.writes)) {
             self.give_up_writes(peer, writes);
         }
@@ -140,7 +141,7 @@ impl Resource {
 
     /// Gives up retransmission and treats the loss as an ordinary one. A handshake begun meanwhile reported too few
     /// changes, so its connection is dropped.
-    pub(in crate::replica) fn stop_keeping(&mut self, peer: usize) {
+    pub(in crate::replica) fn stop_keeping(&mut self, peer: PeerIndex) {
         self.mark_kept(peer);
         if self.peers[peer].kept.take().is_some() {
             let reason = "what it lacks is not sent again, and is compared when the cluster knows of its loss";

@@ -15,10 +15,11 @@ use super::{Local, Net, Write};
 use crate::model::state::DiskState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 
 impl Resource {
     /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
-    pub(in crate::replica) fn is_only_there(&self, write: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_only_there(&self, write: WriteKey, peer: PeerIndex) -> bool {
         let state = &self.writes[write];
         state.completed
             && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
@@ -27,7 +28,7 @@ impl Resource {
 
     /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch
     /// number, which prevents it from being retired.
-    pub(in crate::replica) fn owe(&mut self, write: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn owe(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
         if !self.is_only_there(write, peer) {
             return false;
         }
@@ -40,18 +41,18 @@ impl Resource {
     }
 
     /// Retransmits the kept writes to an UpToDate peer, before any other read, write or resync I/O goes there.
-    pub(in crate::replica) fn send_owed(&mut self, volume: usize) {
+    pub(in crate::replica) fn send_owed(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].owed.is_empty() || self.is_undecided(volume) {
             return;
         }
         if self.volumes[volume].disk_state == DiskState::UpToDate {
             return self.give_up_owed(volume);
         }
-        let is_good = |peer: &usize| {
+        let is_good = |peer: &PeerIndex| {
             let view = self.view(volume, *peer);
             view.replicates() && view.pdsk == DiskState::UpToDate
         };
-        let Some(peer) = (0..self.peers.len()).find(is_good) else { return };
+        let Some(peer) = self.peers.indices().find(is_good) else { return };
         if self.peers[peer].volumes[volume].wrote_too {
             // One of the peer's own writes may be newer.
             return self.give_up_owed(volume);
@@ -66,7 +67,7 @@ impl Resource {
     }
 
     /// Resends writes from a previous connection, keeping their epoch boundaries. Pending flushes wait for them.
-    pub(in crate::replica) fn send_in_order(&mut self, peer: usize, writes: Vec<usize>) {
+    pub(in crate::replica) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         let mut last = None;
         for write in writes {
             let epoch = self.leave_epoch(write, peer);
@@ -83,7 +84,7 @@ impl Resource {
         flushes.for_each(|(_, flush)| flush.wait_for(peer, epoch));
     }
 
-    fn send_again(&mut self, write: usize, volume: usize, peer: usize) {
+    fn send_again(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
         let range = self.writes[write].range;
         if self.piece_limit(volume, peer, &self.writes[write].content) < range.bytes() {
             self.writes[write].net[peer] = Net::Lost;
@@ -94,7 +95,7 @@ impl Resource {
     }
 
     /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.
-    pub(in crate::replica) fn give_up_owed(&mut self, volume: usize) {
+    pub(in crate::replica) fn give_up_owed(&mut self, volume: VolumeIndex) {
         if !self.volumes[volume].owed.is_empty() {
             self.note_missing(volume);
             self.forget_owed(volume);
@@ -103,13 +104,13 @@ impl Resource {
 
     /// Drops the writes awaiting retransmission without reporting a loss, and resumes the reads and flushes that waited
     /// for them.
-    pub(in crate::replica) fn forget_owed(&mut self, volume: usize) {
+    pub(in crate::replica) fn forget_owed(&mut self, volume: VolumeIndex) {
         let owed = std::mem::take(&mut self.volumes[volume].owed);
         if owed.is_empty() {
             return;
         }
         for write in owed {
-            for peer in 0..self.peers.len() {
+            for peer in self.peers.indices() {
                 self.leave_epoch(write, peer);
             }
             self.retire(write);
@@ -119,7 +120,7 @@ impl Resource {
     }
 
     /// Records that an acknowledged write may be on no disk. Every flush in progress fails, and so does the next one.
-    pub(in crate::replica) fn note_missing(&mut self, volume: usize) {
+    pub(in crate::replica) fn note_missing(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         state.is_missing_writes = true;
         state.flushes.iter_mut().for_each(|(_, flush)| flush.fail());

@@ -6,6 +6,7 @@ use super::{Content, Net, ZERO_PIECE_BYTES_OLD};
 use crate::model::state::DiskState;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockId, Data, DataFlags, Packet, ReplicationProtocol, Trim};
 
@@ -14,7 +15,7 @@ static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 impl Resource {
     /// How many bytes of zeroes one packet to this peer may cover.
-    pub(in crate::replica) fn zero_piece_bytes(&self, volume: usize, peer: usize, unmap: bool) -> u64 {
+    pub(in crate::replica) fn zero_piece_bytes(&self, volume: VolumeIndex, peer: PeerIndex, unmap: bool) -> u64 {
         match self.zero_packet(peer, unmap) {
             ZeroPacket::Data => u64::from(self.peers[peer].volumes[volume].max_request_bytes),
             ZeroPacket::Trim | ZeroPacket::Zeroes if self.has_feature(peer, Features::WSAME) => 64 << 20,
@@ -24,7 +25,7 @@ impl Resource {
 
     /// Chooses the packet type for zeroes. Both replicas must read as zeroes afterwards, so a discard is sent as
     /// write-zeroes with unmap. Kernel DRBD cannot accept that packet with `data-integrity-alg`, and gets data.
-    fn zero_packet(&self, peer: usize, unmap: bool) -> ZeroPacket {
+    fn zero_packet(&self, peer: PeerIndex, unmap: bool) -> ZeroPacket {
         let integrity = self.peers[peer].digests.integrity.is_some();
         if self.has_feature(peer, Features::WZEROES) && !integrity {
             ZeroPacket::Zeroes
@@ -35,7 +36,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn send_write(&mut self, write: usize, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_write(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
         if self.peers[peer].log.open_writes() >= self.epoch_writes_max(peer) {
             self.close_epoch(peer);
         }
@@ -59,14 +60,14 @@ impl Resource {
 
     fn write_packet(
         &self,
-        write: usize,
-        peer: usize,
+        write: WriteKey,
+        peer: PeerIndex,
         range: SectorRange,
         content: Content,
         flags: DataFlags,
         sequence: u32,
     ) -> Packet {
-        let block_id = BlockId::from_u64(write as u64);
+        let block_id = BlockId::from_u64(write.0 as u64);
         let bytes = range.bytes() as u32;
         let payload = match content {
             Content::Data(payload) => payload,
@@ -87,7 +88,7 @@ impl Resource {
         Packet::Data(Data { sector: range.start, block_id, sequence, flags, digest, payload })
     }
 
-    fn data_flags(&self, volume: usize, peer: usize, fua: bool) -> DataFlags {
+    fn data_flags(&self, volume: VolumeIndex, peer: PeerIndex, fua: bool) -> DataFlags {
         let version = self.version(peer);
         let mut flags = DataFlags::NONE;
         if fua {
@@ -113,7 +114,7 @@ impl Resource {
     }
 
     /// For protocol A, records the stream offset at which the write counts as accepted by the socket.
-    fn note_handed(&mut self, write: usize, peer: usize) {
+    fn note_handed(&mut self, write: WriteKey, peer: PeerIndex) {
         if self.peers[peer].settings.protocol != ReplicationProtocol::A {
             return;
         }
@@ -123,20 +124,20 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_handed_to_socket(&mut self, write: usize, peer: usize) {
+    pub(in crate::replica) fn on_handed_to_socket(&mut self, write: WriteKey, peer: PeerIndex) {
         if self.writes[write].net[peer] == Net::Sent {
             self.on_net(write, peer, Net::Accepted);
         }
     }
 
     /// Sends P_OUT_OF_SYNC for a range that was written only locally.
-    pub(in crate::replica) fn send_out_of_sync(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(in crate::replica) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let packet = Packet::OutOfSync { sector: range.start, bytes: range.bytes() as u32 };
         self.send(peer, Stream::Data, volume, &packet);
     }
 
     /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
-    pub(in crate::replica) fn close_epoch(&mut self, peer: usize) {
+    pub(in crate::replica) fn close_epoch(&mut self, peer: PeerIndex) {
         if self.peers[peer].link().is_none() {
             return;
         }

@@ -10,11 +10,12 @@
 use std::collections::VecDeque;
 
 use crate::model::time::Instant;
+use crate::replica::index::WriteKey;
 use crate::wire::packet::BarrierId;
 
 #[derive(Debug, Default)]
 struct Epoch {
-    writes: Vec<usize>,
+    writes: Vec<WriteKey>,
     /// When its first write was sent.
     begun: Option<Instant>,
     /// The deadline for closing the epoch, set once one of its writes is acknowledged.
@@ -42,7 +43,7 @@ pub(in crate::replica) struct TransferLog {
 
 impl TransferLog {
     /// Adds a write to the open epoch; returns the epoch's number.
-    pub(in crate::replica) fn add(&mut self, write: usize, now: Instant) -> u64 {
+    pub(in crate::replica) fn add(&mut self, write: WriteKey, now: Instant) -> u64 {
         if self.epochs.is_empty() {
             self.epochs.push_back(Epoch::default());
         }
@@ -95,7 +96,7 @@ impl TransferLog {
     ///
     /// If it is the open epoch, this closes it and returns the barrier to send. Kernel DRBD still counts the write, and
     /// would confirm no later write of the same epoch.
-    pub(in crate::replica) fn withdraw(&mut self, number: u64, write: usize) -> Option<BarrierId> {
+    pub(in crate::replica) fn withdraw(&mut self, number: u64, write: WriteKey) -> Option<BarrierId> {
         let is_open = number == self.open();
         let epoch = number.checked_sub(self.front).and_then(|index| self.epochs.get_mut(index as usize))?;
         epoch.writes.retain(|other| *other != write);
@@ -117,7 +118,11 @@ impl TransferLog {
     }
 
     /// Checks a BarrierAck against the oldest epoch, removes that epoch, and returns its writes.
-    pub(in crate::replica) fn confirm(&mut self, barrier: BarrierId, writes: u32) -> Result<Vec<usize>, BarrierError> {
+    pub(in crate::replica) fn confirm(
+        &mut self,
+        barrier: BarrierId,
+        writes: u32,
+    ) -> Result<Vec<WriteKey>, BarrierError> {
         let received = u32::from_ne_bytes(barrier.0);
         if self.epochs.len() < 2 {
             return Err(BarrierError::Nothing { received });
@@ -142,7 +147,7 @@ impl TransferLog {
     }
 
     /// Drops all epochs after the connection is lost, and returns their writes, oldest first.
-    pub(in crate::replica) fn abandon(&mut self) -> Vec<usize> {
+    pub(in crate::replica) fn abandon(&mut self) -> Vec<WriteKey> {
         // Epoch numbers keep increasing, so that a flush waiting for an abandoned epoch sees it as ended.
         self.front += (self.epochs.len() as u64).max(1);
         self.epochs.drain(..).flat_map(|epoch| epoch.writes).collect()
@@ -169,36 +174,36 @@ mod tests {
     fn epochs_are_confirmed_in_order_with_their_exact_count() {
         let mut log = TransferLog::default();
         assert_eq!(log.close(), None, "an epoch without writes has no barrier");
-        let first = log.add(1, NOW);
-        assert_eq!(log.add(2, NOW), first);
+        let first = log.add(WriteKey(1), NOW);
+        assert_eq!(log.add(WriteKey(2), NOW), first);
         let barrier = log.close().unwrap();
-        assert!(log.add(3, NOW) > first);
+        assert!(log.add(WriteKey(3), NOW) > first);
         let second = log.close().unwrap();
         assert!(matches!(log.confirm(second, 1), Err(BarrierError::Number { .. })));
         assert!(matches!(log.confirm(barrier, 3), Err(BarrierError::Count { .. })));
-        assert_eq!(log.confirm(barrier, 2), Ok(vec![1, 2]));
-        assert_eq!(log.abandon(), [3]);
+        assert_eq!(log.confirm(barrier, 2), Ok(vec![WriteKey(1), WriteKey(2)]));
+        assert_eq!(log.abandon(), [WriteKey(3)]);
         assert!(matches!(log.confirm(second, 1), Err(BarrierError::Nothing { .. })));
     }
 
     #[test]
     fn withdrawn_write_needs_no_confirmation() {
         let mut log = TransferLog::default();
-        let first = log.add(1, NOW);
+        let first = log.add(WriteKey(1), NOW);
         let barrier = log.close().unwrap();
-        let second = log.add(2, NOW);
+        let second = log.add(WriteKey(2), NOW);
         log.close().unwrap();
-        let third = log.add(3, NOW);
-        log.add(4, NOW);
+        let third = log.add(WriteKey(3), NOW);
+        log.add(WriteKey(4), NOW);
         let last = log.close().unwrap();
-        assert_eq!((log.withdraw(second, 2), log.withdraw(third, 3)), (None, None));
-        assert_eq!(log.confirm(barrier, 1), Ok(vec![1]));
+        assert_eq!((log.withdraw(second, WriteKey(2)), log.withdraw(third, WriteKey(3))), (None, None));
+        assert_eq!(log.confirm(barrier, 1), Ok(vec![WriteKey(1)]));
         assert_eq!((log.confirmed_before(), first), (third, 0), "the empty one is over with the one before it");
-        assert_eq!(log.confirm(last, 1), Ok(vec![4]));
-        let open = log.add(5, NOW);
-        let next = log.withdraw(open, 5);
+        assert_eq!(log.confirm(last, 1), Ok(vec![WriteKey(4)]));
+        let open = log.add(WriteKey(5), NOW);
+        let next = log.withdraw(open, WriteKey(5));
         assert_eq!(next, Some(super::barrier(open)), "what comes next is not in one epoch with it");
         assert_eq!((log.close(), log.oldest()), (None, None));
-        assert!(log.add(6, NOW) > open);
+        assert!(log.add(WriteKey(6), NOW) > open);
     }
 }

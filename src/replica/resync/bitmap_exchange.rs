@@ -15,6 +15,7 @@ use crate::model::units::{BlockIndex, SectorRange};
 use crate::replica::Resource;
 use crate::replica::admin::handler::Handler;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::state::View;
 use crate::wire::bitmap_rle::BitSource;
 use crate::wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSource};
@@ -82,7 +83,7 @@ impl BitSink for Merge<'_> {
 
 impl Resource {
     /// Starts the bitmap exchange on entering `WfBitMapS` or `WfBitMapT`.
-    pub(in crate::replica) fn begin_exchange(&mut self, volume: usize, peer: usize, old: ConnectionState) {
+    pub(in crate::replica) fn begin_exchange(&mut self, volume: VolumeIndex, peer: PeerIndex, old: ConnectionState) {
         let conn = self.view(volume, peer).conn;
         if conn >= ConnectionState::Connected
             && !matches!(conn, ConnectionState::WfBitMapT | ConnectionState::WfSyncUuid)
@@ -108,7 +109,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn send_bitmap(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let use_rle = self.peers[peer].settings.use_rle;
         let sender = BitmapSender::new(disk.bitmap.blocks(), self.version(peer), use_rle);
@@ -119,7 +120,7 @@ impl Resource {
     }
 
     /// Sends bitmap packets until the bitmap ends or the socket's queue is full.
-    pub(in crate::replica) fn pump_bitmap(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn pump_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let node = self.peers[peer].settings.node_id.index();
         let most = if self.has_feature(peer, Features::WORDS) { QUEUED_BYTES_MAX } else { u64::MAX };
         while self.backlog(peer) < most {
@@ -140,12 +141,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn is_sending_bitmap(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_sending_bitmap(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.peers[peer].volumes[volume].exchange.as_ref().is_some_and(|exchange| exchange.sender.is_some())
     }
 
     /// Moves a target to `WfSyncUuid` after its whole bitmap is queued.
-    fn on_bitmap_sent(&mut self, volume: usize, peer: usize) {
+    fn on_bitmap_sent(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         if view.conn == ConnectionState::WfBitMapT {
             self.peers[peer].volumes[volume].exchange = None;
@@ -154,7 +155,7 @@ impl Resource {
     }
 
     /// Merges one packet of the peer's bitmap.
-    pub(in crate::replica) fn on_bitmap(&mut self, volume: usize, peer: usize, packet: &Packet) {
+    pub(in crate::replica) fn on_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: &Packet) {
         let node = self.peers[peer].settings.node_id.index();
         self.peers[peer].volumes[volume].exchange_progress = self.now;
         let at = &self.peers[peer].volumes[volume];
@@ -191,7 +192,7 @@ impl Resource {
     }
 
     /// Records a range that the source writes without replicating it to this node.
-    pub(in crate::replica) fn note_their_change(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(in crate::replica) fn note_their_change(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         match self.peers[peer].volumes[volume].their_bits.as_mut() {
             Some(bitmap) => {
                 let (first, end) = range.blocks_touched();
@@ -203,7 +204,7 @@ impl Resource {
 
     /// Merges the source's bits, held separately so far, into the local bitmap. They need not be durable before this
     /// node becomes the target: the source has them on disk and resends them on every connect.
-    pub(in crate::replica) fn take_their_bits(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn take_their_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let node = self.peers[peer].settings.node_id.index();
         let theirs = self.peers[peer].volumes[volume].their_bits.take();
         if let (Some(theirs), Some(disk)) = (theirs, self.volumes[volume].disk.as_mut()) {
@@ -215,7 +216,7 @@ impl Resource {
     /// Handles the source's complete bitmap: runs `before-resync-target`, takes the undo snapshot if required, then
     /// replies. Until the reply the source only marks its writes and overwrites nothing here, so these steps may take
     /// long.
-    pub(in crate::replica) fn answer_bitmap(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn answer_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !self.lets_resync_begin(volume, peer, Handler::BeforeResyncTarget) {
             return;
         }
@@ -226,7 +227,7 @@ impl Resource {
     }
 
     /// Allows the bitmap reply for a volume whose undo snapshot is complete or not needed.
-    pub(in crate::replica) fn has_kept(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn has_kept(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
         at.keeps_first = false;
@@ -236,14 +237,14 @@ impl Resource {
 
     /// Sends the bitmap replies once every volume has its undo snapshot. Otherwise, if one snapshot ran out of space,
     /// the other volumes would be overwritten and belong to a different history.
-    pub(in crate::replica) fn answer_bitmaps(&mut self, peer: usize) {
-        let keeps = |volume: usize| {
+    pub(in crate::replica) fn answer_bitmaps(&mut self, peer: PeerIndex) {
+        let keeps = |volume: VolumeIndex| {
             self.peers[peer].volumes[volume].keeps_first && self.view(volume, peer).conn == ConnectionState::WfBitMapT
         };
-        if (0..self.volumes.len()).any(keeps) {
+        if self.volumes.indices().any(keeps) {
             return;
         }
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             let exchange = self.peers[peer].volumes[volume].exchange.as_mut();
             if exchange.is_some_and(|exchange| std::mem::take(&mut exchange.may_answer)) {
                 self.send_bitmap(volume, peer);
@@ -251,7 +252,7 @@ impl Resource {
         }
     }
 
-    fn on_bitmap_received(&mut self, volume: usize, peer: usize) {
+    fn on_bitmap_received(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.view(volume, peer).conn {
             ConnectionState::WfBitMapT => self.answer_bitmap(volume, peer),
             ConnectionState::WfBitMapS => {

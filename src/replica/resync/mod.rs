@@ -27,6 +27,7 @@ use crate::metadata::flags::PeerFlags;
 use crate::model::state::{ConnectionState, DiskState, StateWord};
 use crate::model::time::Instant;
 use crate::model::units::{BlockIndex, SectorRange};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 use progress::Marks;
@@ -172,13 +173,13 @@ impl Resync {
 
 impl Resource {
     /// The number of blocks out of sync with a peer.
-    pub(super) fn bits_left(&self, volume: usize, peer: usize) -> u64 {
+    pub(super) fn bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let node = self.peers[peer].settings.node_id.index();
         self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.bitmap.count(disk.slot(node)))
     }
 
     /// Clears the bits of all blocks that an in-sync range covers completely.
-    pub(super) fn clear_bits(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(super) fn clear_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let device = self.volumes[volume].device_sectors;
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -193,7 +194,7 @@ impl Resource {
     }
 
     /// Marks every block that the range touches as out of sync with one peer.
-    pub(super) fn set_bits(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(super) fn set_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             let slot = disk.slot(node);
@@ -203,7 +204,7 @@ impl Resource {
     }
 
     /// Updates the pause accounting after a state change, and restarts the ticks of a resumed target.
-    pub(super) fn pause_changed(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    pub(super) fn pause_changed(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         use ConnectionState as C;
         let now = self.now;
         let goes_on = old.conn == C::PausedSyncT && new.conn == C::SyncTarget;
@@ -222,7 +223,13 @@ impl Resource {
 
     /// Handles the target's report that it has finished, successfully or not. Returns true if the resync is over.
     /// Otherwise a ping reveals whether acknowledgements are still to come on the meta stream.
-    pub(super) fn source_is_finished(&mut self, volume: usize, peer: usize, word: StateWord, is_good: bool) -> bool {
+    pub(super) fn source_is_finished(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        word: StateWord,
+        is_good: bool,
+    ) -> bool {
         if is_good && self.judge_end_of_source(volume, peer) {
             return true;
         }
@@ -236,7 +243,7 @@ impl Resource {
     }
 
     /// Ends the resync on the source and returns true if every block is synced or has failed.
-    fn judge_end_of_source(&mut self, volume: usize, peer: usize) -> bool {
+    fn judge_end_of_source(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let failed = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.failed);
         let left = self.bits_left(volume, peer);
         let is_over = left <= failed;
@@ -248,7 +255,7 @@ impl Resource {
     }
 
     /// Checks again whether a target that reported completion is done, after an acknowledgement or a ping ack.
-    pub(super) fn rejudge_end_of_source(&mut self, volume: usize, peer: usize) {
+    pub(super) fn rejudge_end_of_source(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let resync = self.peers[peer].volumes[volume].resync.as_ref();
         let Some(LastWord { ping, is_good, .. }) = resync.and_then(|resync| resync.last_word) else { return };
         if !is_good {
@@ -273,7 +280,7 @@ impl Resource {
     }
 
     /// Ends a resync on the source: updates the generations if it was `clean`, then the state.
-    pub(super) fn end_resync(&mut self, volume: usize, peer: usize, clean: bool) {
+    pub(super) fn end_resync(&mut self, volume: VolumeIndex, peer: PeerIndex, clean: bool) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let resync = self.peers[peer].volumes[volume].resync.take();
         self.peers[peer].volumes[volume].unheard_equal_start = false;
@@ -295,7 +302,7 @@ impl Resource {
     }
 
     /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
-    pub(super) fn give_up_resync(&mut self, volume: usize, peer: usize) {
+    pub(super) fn give_up_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let at = &mut self.peers[peer].volumes[volume];
         at.exchange = None;
         // The source keeps these bits and resends them before the next resync.
@@ -312,7 +319,7 @@ impl Resource {
     }
 
     /// Drops the resync state, releasing the target's outstanding requests and abandoning its writes.
-    pub(super) fn give_up_target(&mut self, volume: usize, peer: usize) {
+    pub(super) fn give_up_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let at = &mut self.peers[peer].volumes[volume];
         let Some(mut resync) = at.resync.take() else { return };
         at.gave_up_resync = true;
@@ -328,7 +335,7 @@ impl Resource {
     }
 
     /// Marks the whole volume out of sync, for a full resync without a bitmap exchange.
-    pub(super) fn set_all_bits(&mut self, volume: usize, peer: usize) {
+    pub(super) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.doubt_backups(volume, None);
         let node = self.peers[peer].settings.node_id.index();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
@@ -339,7 +346,7 @@ impl Resource {
 
     /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
     /// superblock that says Inconsistent.
-    pub(super) fn need_full_sync(&mut self, volume: usize, peer: usize) {
+    pub(super) fn need_full_sync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let index = self.generation_index(volume, peer);
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, true);
@@ -347,7 +354,7 @@ impl Resource {
     }
 
     /// The next run of out-of-sync blocks at or after block `from`, limited to `most` sectors.
-    pub(super) fn next_range(&self, volume: usize, peer: usize, from: u64, most: u64) -> Option<SectorRange> {
+    pub(super) fn next_range(&self, volume: VolumeIndex, peer: PeerIndex, from: u64, most: u64) -> Option<SectorRange> {
         let node = self.peers[peer].settings.node_id.index();
         let disk = self.volumes[volume].disk.as_ref()?;
         let slot = disk.slot(node);
@@ -362,7 +369,12 @@ impl Resource {
         Some(SectorRange { start, sectors: last - start.0 })
     }
 
-    pub(super) fn send_sync_uuid(&mut self, volume: usize, peer: usize, id: crate::model::generation_id::GenerationId) {
+    pub(super) fn send_sync_uuid(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        id: crate::model::generation_id::GenerationId,
+    ) {
         self.send(peer, Stream::Data, volume, &Packet::SyncUuid(id));
     }
 }

@@ -12,6 +12,7 @@ use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
 
@@ -33,13 +34,13 @@ enum Ping {
 
 impl Resource {
     /// True if the source may rewrite a just-synced block without announcing it: kernel DRBD with protocol A.
-    fn may_keep_silent(&self, peer: usize) -> bool {
+    fn may_keep_silent(&self, peer: PeerIndex) -> bool {
         !self.has_feature(peer, Features::WORDS) && self.peers[peer].settings.protocol == ReplicationProtocol::A
     }
 
     /// Clears the bits of a durable resync range that is about to be acknowledged, unless a kernel source has gone
     /// Ahead.
-    pub(in crate::replica) fn clear_synced(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(in crate::replica) fn clear_synced(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         if !self.may_keep_silent(peer) {
             return self.clear_bits(volume, peer, range);
         }
@@ -50,7 +51,7 @@ impl Resource {
     }
 
     /// Sends a ping behind the recent resync acks, unless one is already outstanding.
-    pub(in crate::replica) fn ping_for_unheard(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn ping_for_unheard(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let unheard = &self.peers[peer].volumes[volume].unheard;
         if unheard.ping.is_some() || unheard.recent.is_empty() {
             return;
@@ -61,8 +62,8 @@ impl Resource {
         unheard.ping = Some(Ping::Sent(ping));
     }
 
-    pub(in crate::replica) fn on_ping_ack_for_unheard(&mut self, peer: usize) {
-        for volume in 0..self.volumes.len() {
+    pub(in crate::replica) fn on_ping_ack_for_unheard(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
             if let Some(Ping::Sent(ping)) = self.peers[peer].volumes[volume].unheard.ping
                 && self.is_answered(peer, ping)
             {
@@ -73,7 +74,7 @@ impl Resource {
 
     /// Handles a data stream reply to a request sent at `asked`. If that was after the ping ack, the source has
     /// processed the pinged acks.
-    pub(in crate::replica) fn hear_source(&mut self, volume: usize, peer: usize, asked: Instant) {
+    pub(in crate::replica) fn hear_source(&mut self, volume: VolumeIndex, peer: PeerIndex, asked: Instant) {
         let unheard = &mut self.peers[peer].volumes[volume].unheard;
         if matches!(unheard.ping, Some(Ping::Answered(at)) if at < asked) {
             (unheard.pinged, unheard.ping) = (Vec::new(), None);
@@ -83,7 +84,7 @@ impl Resource {
 
     /// Marks all ranges with possibly unprocessed acks out of sync, because the source has gone Ahead and may have
     /// rewritten them.
-    pub(in crate::replica) fn mark_unheard(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn mark_unheard(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Unheard { recent, pinged, .. } = std::mem::take(&mut self.peers[peer].volumes[volume].unheard);
         recent.into_iter().chain(pinged).for_each(|range| self.set_bits(volume, peer, range));
     }

@@ -18,6 +18,7 @@ use crate::replica::admin::handler::Handler;
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::state::View;
 use crate::replica::volume::{Owner, Pending};
@@ -27,8 +28,8 @@ use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES
 /// A resync request being served, until the target confirms it.
 #[derive(Debug)]
 pub(in crate::replica) struct SourceRead {
-    volume: usize,
-    peer: usize,
+    volume: VolumeIndex,
+    peer: PeerIndex,
     range: SectorRange,
     block_id: BlockId,
     /// The digest of the target's data, in a checksum-based resync.
@@ -45,14 +46,14 @@ pub(in crate::replica) struct SourceRead {
 
 impl SourceRead {
     /// True if this read serves that volume and peer, and is not abandoned.
-    pub(in crate::replica) fn is_for(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_for(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         (self.volume, self.peer, self.abandoned) == (volume, peer, false)
     }
 }
 
 impl Resource {
     /// Starts a resync as source by making its UUID durable. The bitmaps are merged and written, or all bits are set.
-    pub(in crate::replica) fn begin_source(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_source(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let conn = self.view(volume, peer).conn;
         if !self.is_about_to_be_source(volume, peer) {
             return;
@@ -87,14 +88,14 @@ impl Resource {
     }
 
     /// True if this node is about to be source of a resync for a resize or an invalidate.
-    pub(in crate::replica) fn begins_without_handshake(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn begins_without_handshake(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let conn = self.view(volume, peer).conn;
         matches!(conn, ConnectionState::Connected | ConnectionState::StartingSyncS)
             && self.is_about_to_be_source(volume, peer)
     }
 
     /// True if this node was chosen as resync source, and the state still allows the resync to start.
-    fn is_about_to_be_source(&self, volume: usize, peer: usize) -> bool {
+    fn is_about_to_be_source(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         match view.conn {
             ConnectionState::WfBitMapS | ConnectionState::StartingSyncS | ConnectionState::Ahead => true,
@@ -108,7 +109,7 @@ impl Resource {
 
     /// Enters SyncSource and sends the resync UUID, now that it is durable. Writes are mirrored again, and the target
     /// may send requests.
-    pub(in crate::replica) fn source_is_ready(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn source_is_ready(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         if !self.is_about_to_be_source(volume, peer) {
             return;
@@ -149,8 +150,8 @@ impl Resource {
     /// Handles the target's request for a range.
     pub(in crate::replica) fn on_resync_request(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         request: BlockRequest,
         digest: Option<Bytes>,
         thin: bool,
@@ -209,7 +210,7 @@ impl Resource {
         is_put_off
     }
 
-    fn refuse_source_read(&mut self, volume: usize, peer: usize, range: SectorRange, block_id: BlockId) {
+    fn refuse_source_read(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, block_id: BlockId) {
         let ack = self.block_ack(volume, peer, range, block_id);
         self.send(peer, Stream::Meta, volume, &Packet::NegResyncDataReply(ack));
     }
@@ -291,22 +292,28 @@ impl Resource {
     }
 
     /// True if this node is SyncSource or PausedSyncS. Earlier requests still arrive during a pause.
-    fn is_source(&self, volume: usize, peer: usize) -> bool {
+    fn is_source(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         matches!(self.view(volume, peer).conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS)
     }
 
     /// True if this source has no bits left, so the target may be done and its P_STATE in flight.
-    pub(in crate::replica) fn has_served_all(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn has_served_all(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.is_source(volume, peer) && self.bits_left(volume, peer) == 0
     }
 
     /// True if this node is the source or has since gone Ahead, where data sent earlier is still confirmed.
-    fn is_serving(&self, volume: usize, peer: usize) -> bool {
+    fn is_serving(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.is_source(volume, peer) || self.view(volume, peer).conn == ConnectionState::Ahead
     }
 
     /// Handles the target's positive or negative acknowledgement of a resync range.
-    pub(in crate::replica) fn on_resync_ack(&mut self, volume: usize, peer: usize, ack: &BlockAck, good: bool) {
+    pub(in crate::replica) fn on_resync_ack(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        ack: &BlockAck,
+        good: bool,
+    ) {
         if !self.is_serving(volume, peer) {
             // A late ack from a resync that has ended. The bits stay set.
             return;
@@ -335,31 +342,31 @@ impl Resource {
     }
 
     /// When this read's data was sent to `peer`, if it is still unconfirmed.
-    pub(in crate::replica) fn served_since(&self, read: usize, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn served_since(&self, read: usize, peer: PeerIndex) -> Option<Instant> {
         let read = &self.resync_reads[read];
         read.answered.filter(|_| read.peer == peer && !read.abandoned)
     }
 
-    pub(in crate::replica) fn source_read_volume(&self, read: usize) -> usize {
+    pub(in crate::replica) fn source_read_volume(&self, read: usize) -> VolumeIndex {
         self.resync_reads[read].volume
     }
 
     /// Counts a range whose checksums were equal, so that it needed no transfer.
-    pub(in crate::replica) fn note_same(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(in crate::replica) fn note_same(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
             resync.same += range.sectors.div_ceil(BLOCK_SECTORS);
         }
     }
 
     /// The number of ranges and of sectors sent to the target and not yet confirmed.
-    pub(in crate::replica) fn served(&self, volume: usize, peer: usize) -> (u64, u64) {
+    pub(in crate::replica) fn served(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
         let serving = &self.peers[peer].volumes[volume].serving;
         let sectors = serving.values().map(|read| self.resync_reads[*read].range.sectors).sum();
         (serving.len() as u64, sectors)
     }
 
     /// The number of ranges that the target has requested and that are not sent yet.
-    pub(in crate::replica) fn unserved(&self, volume: usize, peer: usize) -> u64 {
+    pub(in crate::replica) fn unserved(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let is_ours = |read: &SourceRead| read.volume == volume && read.peer == peer && !read.abandoned;
         let reads = self.resync_reads.iter().filter(|(_, read)| is_ours(read)).count() as u64;
         reads.saturating_sub(self.served(volume, peer).0) + self.resync_wishes(volume, peer)
@@ -384,7 +391,7 @@ impl Resource {
     }
 
     /// Drops all resync reads and queued requests of a volume, after the resync, connection or disk has ended.
-    pub(in crate::replica) fn give_up_source_reads(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn give_up_source_reads(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.peers[peer].volumes[volume].serving.clear();
         self.forget_resync_wishes(volume, peer);
         let mine: Vec<usize> = self
@@ -407,14 +414,14 @@ impl Resource {
     }
 
     /// True if the owner has been granted its range and waits in `ready`.
-    pub(in crate::replica) fn is_ready_to_run(&self, volume: usize, owner: Owner) -> bool {
+    pub(in crate::replica) fn is_ready_to_run(&self, volume: VolumeIndex, owner: Owner) -> bool {
         self.ready.contains(&(volume, owner))
     }
 
     pub(in crate::replica) fn block_ack(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         range: SectorRange,
         block_id: BlockId,
     ) -> BlockAck {
@@ -424,7 +431,7 @@ impl Resource {
     }
 
     /// The `data-integrity-alg` digest for an outgoing payload. Empty if the connection uses none.
-    pub(in crate::replica) fn integrity_digest(&self, peer: usize, payload: &Bytes) -> Bytes {
+    pub(in crate::replica) fn integrity_digest(&self, peer: PeerIndex, payload: &Bytes) -> Bytes {
         let version = self.version(peer);
         match &self.peers[peer].digests.integrity {
             Some(integrity) if version >= 87 => integrity.hash.digest(payload),

@@ -23,6 +23,7 @@ use crate::replica::admin::handler::Handler;
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::Content;
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::settings::VolumeSettings;
@@ -40,8 +41,8 @@ const BUSY_SECTORS: u64 = 64;
 /// A write of resync data on the target.
 #[derive(Debug)]
 pub(in crate::replica) struct TargetWrite {
-    volume: usize,
-    peer: usize,
+    volume: VolumeIndex,
+    peer: PeerIndex,
     range: SectorRange,
     content: Content,
     held: Option<Held>,
@@ -51,7 +52,7 @@ pub(in crate::replica) struct TargetWrite {
 
 impl Resource {
     /// Handles P_SYNC_UUID: writes the local bitmap, then adopts the resync UUID.
-    pub(in crate::replica) fn on_sync_uuid(&mut self, volume: usize, peer: usize, id: GenerationId) {
+    pub(in crate::replica) fn on_sync_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, id: GenerationId) {
         self.overtake_answer(volume, peer);
         let conn = self.view(volume, peer).conn;
         if !matches!(conn, ConnectionState::WfSyncUuid | ConnectionState::Behind) {
@@ -72,7 +73,7 @@ impl Resource {
         self.regulate(peer);
     }
 
-    pub(in crate::replica) fn begin_target(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         if !matches!(view.conn, ConnectionState::WfSyncUuid | ConnectionState::Behind) {
             return;
@@ -118,7 +119,7 @@ impl Resource {
 
     /// The number and target state for a starting resync. From Behind the previous state continues, because earlier
     /// requests still get replies or cancellations, and the source waits for acks of received data.
-    fn begin_or_continue(&mut self, volume: usize, peer: usize, controller: Controller) -> (u64, Target) {
+    fn begin_or_continue(&mut self, volume: VolumeIndex, peer: PeerIndex, controller: Controller) -> (u64, Target) {
         let earlier = self.view(volume, peer).conn == ConnectionState::Behind;
         let at = &mut self.peers[peer].volumes[volume];
         let resync = if earlier { at.resync.take() } else { None };
@@ -145,7 +146,7 @@ impl Resource {
     }
 
     /// Starts requesting ranges once the superblock with the resync UUID is durable.
-    pub(in crate::replica) fn target_is_ready(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn target_is_ready(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_owed(volume);
         let ping = self.peers[peer].volumes[volume].gave_up_resync.then(|| self.numbered_ping(peer));
         let now = self.now;
@@ -156,7 +157,7 @@ impl Resource {
         self.on_resync_tick(volume, peer);
     }
 
-    pub(in crate::replica) fn resync_deadline(&self, volume: usize, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn resync_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
         match &self.peers[peer].volumes[volume].resync.as_ref()?.side {
             Side::Target(target) => target.tick_at,
             Side::Source => None,
@@ -164,7 +165,7 @@ impl Resource {
     }
 
     /// Runs the target's 100 ms tick if it is due: requests as much as the rate controller allows.
-    pub(in crate::replica) fn on_resync_tick(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn on_resync_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let now = self.now;
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
@@ -186,7 +187,7 @@ impl Resource {
     }
 
     /// True if the resync must be throttled: applications keep the disk busy, and it runs above `c-min-rate`.
-    pub(in crate::replica) fn is_busy_with_applications(&mut self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_busy_with_applications(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let left = self.bits_left(volume, peer);
         let mark = self.peers[peer].volumes[volume].resync.as_ref().map(|resync| resync.marks.recent());
         mark.is_some_and(|mark| self.must_spare_applications(volume, peer, mark, left))
@@ -196,8 +197,8 @@ impl Resource {
     /// blocks `left` now and at `mark`.
     pub(in crate::replica) fn must_spare_applications(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         mark: (Instant, u64),
         left: u64,
     ) -> bool {
@@ -209,7 +210,7 @@ impl Resource {
         least > 0 && sectors > BUSY_SECTORS && rate_kib > least
     }
 
-    fn ask(&mut self, volume: usize, peer: usize, mut budget: u64, most: u64) {
+    fn ask(&mut self, volume: VolumeIndex, peer: PeerIndex, mut budget: u64, most: u64) {
         let limit = (u64::from(self.peers[peer].volumes[volume].max_request_bytes) / 512).min(ASK_SECTORS_MAX);
         loop {
             let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else {
@@ -237,11 +238,11 @@ impl Resource {
         }
     }
 
-    fn target(&mut self, volume: usize, peer: usize) -> &mut Target {
+    fn target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> &mut Target {
         self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target).expect("asked while it runs")
     }
 
-    fn ask_range(&mut self, volume: usize, peer: usize, range: SectorRange, thin: bool) {
+    fn ask_range(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, thin: bool) {
         let owner = Owner::ResyncPending(range.start.0);
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::ResyncPending, owner);
         let target = self.target(volume, peer);
@@ -254,7 +255,7 @@ impl Resource {
     }
 
     /// When the outstanding request for the range at sector `first` was sent.
-    pub(in crate::replica) fn asked_since(&self, volume: usize, peer: usize, first: u64) -> Option<Instant> {
+    pub(in crate::replica) fn asked_since(&self, volume: VolumeIndex, peer: PeerIndex, first: u64) -> Option<Instant> {
         match &self.peers[peer].volumes[volume].resync.as_ref()?.side {
             Side::Target(target) => target.asked.get(&first)?.sent,
             Side::Source => None,
@@ -262,7 +263,7 @@ impl Resource {
     }
 
     /// True if resync requests carry checksums, so that the source skips equal blocks.
-    fn compares_checksums(&self, volume: usize, peer: usize) -> bool {
+    fn compares_checksums(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let settings = &self.peers[peer].settings;
         let crashed = self.own_tuple(volume, peer).is_some_and(|tuple| tuple.crashed_primary)
             || self.peer_tuple(volume, peer).is_some_and(|tuple| tuple.crashed_primary);
@@ -273,7 +274,7 @@ impl Resource {
 
     /// Whether resync requests are thin, so that zeroed ranges become holes on the target. This is the default between
     /// two shimai nodes. Request sizes, pacing and the sent and received counters are those of an ordinary resync.
-    pub(in crate::replica) fn keeps_holes(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn keeps_holes(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.volumes[volume].settings.discard_granularity == VolumeSettings::AUTOMATIC_DISCARD
             && self.has_feature(peer, Features::WORDS)
             && self.has_feature(peer, Features::THIN_RESYNC)
@@ -281,7 +282,7 @@ impl Resource {
 
     /// The `rs-discard-granularity` in sectors, if it applies. Ranges of this size are requested whole, in case they
     /// are all zeroes.
-    fn granule(&self, volume: usize, peer: usize) -> Option<u64> {
+    fn granule(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<u64> {
         let most = u64::from(self.peers[peer].volumes[volume].max_request_bytes);
         let configured = self.volumes[volume].settings.discard_granularity;
         let bytes = if configured == VolumeSettings::AUTOMATIC_DISCARD { 0 } else { configured.min(most) };
@@ -295,7 +296,7 @@ impl Resource {
     }
 
     /// The next range to request, and whether the request is thin. A granule is requested whole and alone.
-    fn next_to_ask(&self, volume: usize, peer: usize, from: u64, most: u64) -> Option<(SectorRange, bool)> {
+    fn next_to_ask(&self, volume: VolumeIndex, peer: PeerIndex, from: u64, most: u64) -> Option<(SectorRange, bool)> {
         let Some(granule) = self.granule(volume, peer) else {
             // The first range travels as data in any case. Otherwise the first sync of an empty volume would succeed over
             // a link that drops large packets, and the fault would show only when applications write.
@@ -310,9 +311,9 @@ impl Resource {
     }
 
     /// Sends a resync request once no local write overlaps it, with the local checksum if that is configured.
-    pub(in crate::replica) fn send_resync_request(&mut self, volume: usize, first: u64) {
+    pub(in crate::replica) fn send_resync_request(&mut self, volume: VolumeIndex, first: u64) {
         let now = self.now;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let compares = self.compares_checksums(volume, peer);
             let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else {
                 continue;
@@ -320,9 +321,11 @@ impl Resource {
             let Some(asked) = target.asked.get_mut(&first) else { continue };
             // A waiting peer write may predate this resync and have failed on the source, so equal checksums would not
             // stay equal. Requested data is written after it.
-            let mut waiting = self.peer_writes.iter().map(|(_, write)| write);
-            let compares =
-                compares && !waiting.any(|write| write.volume == volume && write.range.overlaps(asked.range));
+            let compares = compares
+                && !self
+                    .peer_writes
+                    .iter()
+                    .any(|(_, write)| write.volume == volume && write.range.overlaps(asked.range));
             // A checksum request is sent only after the local read.
             asked.sent = (!compares).then_some(now);
             let Asked { range, thin, .. } = *asked;
@@ -342,13 +345,13 @@ impl Resource {
 
     pub(in crate::replica) fn on_target_checksum(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
         first: u64,
         result: Result<Bytes, DiskError>,
     ) {
         let now = self.now;
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let csums = self.peers[peer].digests.csums.as_ref().map(|csums| csums.hash);
             if self.peers[peer].volumes[volume].resync.as_ref().is_none_or(|resync| resync.number != number) {
                 continue;
@@ -374,7 +377,7 @@ impl Resource {
 
     /// Requests more after a reply, to keep `c-fill-target` in flight within this tick's ceiling. Ticks alone would
     /// leave the link idle for most of each 100 ms.
-    fn top_up(&mut self, volume: usize, peer: usize) {
+    fn top_up(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
         let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else { return };
@@ -388,7 +391,7 @@ impl Resource {
     }
 
     /// Removes and returns the outstanding request that a reply matches. Its range stays locked.
-    fn answered(&mut self, volume: usize, peer: usize, sector: u64, bytes: u64) -> Option<Asked> {
+    fn answered(&mut self, volume: VolumeIndex, peer: PeerIndex, sector: u64, bytes: u64) -> Option<Asked> {
         let target = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target)?;
         let asked = *target.asked.get(&sector).filter(|asked| asked.sent.is_some() && asked.range.bytes() == bytes)?;
         target.asked.remove(&sector);
@@ -398,20 +401,26 @@ impl Resource {
     }
 
     /// Like `answered`, for a reply on the data stream that is to be written.
-    fn answered_with_data(&mut self, volume: usize, peer: usize, sector: u64, bytes: u64) -> Option<Asked> {
+    fn answered_with_data(&mut self, volume: VolumeIndex, peer: PeerIndex, sector: u64, bytes: u64) -> Option<Asked> {
         let asked = self.answered(volume, peer, sector, bytes)?;
         asked.sent.into_iter().for_each(|sent| self.hear_source(volume, peer, sent));
         Some(asked)
     }
 
     /// Like `answered`, for a reply with nothing to write. Releases the range.
-    fn answered_without_data(&mut self, volume: usize, peer: usize, sector: u64, bytes: u64) -> Option<Asked> {
+    fn answered_without_data(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: u64,
+        bytes: u64,
+    ) -> Option<Asked> {
         let asked = self.answered(volume, peer, sector, bytes)?;
         self.release_interval(volume, asked.held);
         Some(asked)
     }
 
-    fn unasked(&mut self, volume: usize, peer: usize, what: &str, sector: u64) {
+    fn unasked(&mut self, volume: VolumeIndex, peer: PeerIndex, what: &str, sector: u64) {
         let at = &self.peers[peer].volumes[volume];
         if at.gave_up_resync || at.resync.is_none() {
             // Late replies from an aborted resync are harmless.
@@ -422,7 +431,7 @@ impl Resource {
     }
 
     /// Handles resync data from the source.
-    pub(in crate::replica) fn on_resync_data(&mut self, volume: usize, peer: usize, reply: ReadReply) {
+    pub(in crate::replica) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
         if !self.digest_is_right(peer, &reply.digest, &reply.payload) {
             let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
@@ -439,7 +448,13 @@ impl Resource {
     }
 
     /// Handles the source's reply that a requested range is all zeroes.
-    pub(in crate::replica) fn on_resync_deallocated(&mut self, volume: usize, peer: usize, sector: u64, bytes: u32) {
+    pub(in crate::replica) fn on_resync_deallocated(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: u64,
+        bytes: u32,
+    ) {
         match self.answered_with_data(volume, peer, sector, u64::from(bytes)) {
             Some(asked) => {
                 self.write_resync(volume, peer, asked, Content::Zeroes { unmap: true });
@@ -451,7 +466,13 @@ impl Resource {
 
     /// Handles the reply that the checksums are equal. The range still needs a flush, since an earlier resync may have
     /// written it without one.
-    pub(in crate::replica) fn on_resync_in_sync(&mut self, volume: usize, peer: usize, sector: u64, bytes: u32) {
+    pub(in crate::replica) fn on_resync_in_sync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: u64,
+        bytes: u32,
+    ) {
         match self.answered_without_data(volume, peer, sector, u64::from(bytes)) {
             Some(asked) if asked.is_old => {
                 self.ask_again(volume, peer, asked.range);
@@ -469,8 +490,8 @@ impl Resource {
     /// Handles a refused request: the source could not read the range or, if `later`, cancelled it for now.
     pub(in crate::replica) fn on_resync_refused(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         sector: u64,
         bytes: u32,
         later: bool,
@@ -488,7 +509,7 @@ impl Resource {
         self.try_finish_target(volume, peer);
     }
 
-    fn ask_again(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    fn ask_again(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
             target.cursor = target.cursor.min(range.start.block().0);
         }
@@ -496,7 +517,7 @@ impl Resource {
 
     /// Writes a resync reply. Local writes that waited for it keep waiting until it is written, because it is older
     /// than they are.
-    fn write_resync(&mut self, volume: usize, peer: usize, asked: Asked, content: Content) {
+    fn write_resync(&mut self, volume: VolumeIndex, peer: PeerIndex, asked: Asked, content: Content) {
         let Asked { range, held, is_old, .. } = asked;
         if is_old {
             self.release_interval(volume, held);
@@ -550,7 +571,7 @@ impl Resource {
     }
 
     /// Ranges received and not yet acknowledged.
-    pub(in crate::replica) fn unacknowledged_ranges(&self, volume: usize, peer: usize) -> u64 {
+    pub(in crate::replica) fn unacknowledged_ranges(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let is_ours = |write: &TargetWrite| write.volume == volume && write.peer == peer && !write.abandoned;
         let writes = self.resync_writes.iter().filter(|(_, write)| is_ours(write)).count();
         let written = match self.peers[peer].volumes[volume].resync.as_ref().map(|resync| &resync.side) {
@@ -561,7 +582,7 @@ impl Resource {
     }
 
     /// Marks outstanding requests as stale because the source has written to `range` again.
-    pub(in crate::replica) fn outdate_answers(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(in crate::replica) fn outdate_answers(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
             let asked = target.asked.range_mut(..range.end().0).map(|(_, asked)| asked);
             asked.filter(|asked| asked.range.overlaps(range)).for_each(|asked| asked.is_old = true);
@@ -569,8 +590,8 @@ impl Resource {
     }
 
     /// Fails unflushed resync writes that overlap a range which is out of sync again, so that they are not confirmed.
-    pub(in crate::replica) fn spoil_resync_writes(&mut self, volume: usize, range: SectorRange) {
-        for peer in 0..self.peers.len() {
+    pub(in crate::replica) fn spoil_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
+        for peer in self.peers.indices() {
             let target = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target);
             let Some(target) = target.filter(|it| !(it.written.is_empty() && it.flushing.is_empty())) else { continue };
             let mut spoiled = Vec::new();
@@ -582,7 +603,7 @@ impl Resource {
     }
 
     /// Counts a resync range as failed, and sends a negative ack if the source expects one.
-    fn fail_resync_range(&mut self, volume: usize, peer: usize, Written { range, was_equal }: Written) {
+    fn fail_resync_range(&mut self, volume: VolumeIndex, peer: PeerIndex, Written { range, was_equal }: Written) {
         if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
             resync.failed += range.sectors.div_ceil(BLOCK_SECTORS);
         }
@@ -593,7 +614,7 @@ impl Resource {
         self.send(peer, Stream::Meta, volume, &Packet::NegAck(ack));
     }
 
-    pub(in crate::replica) fn target_write_volume(&self, write: usize) -> usize {
+    pub(in crate::replica) fn target_write_volume(&self, write: usize) -> VolumeIndex {
         self.resync_writes[write].volume
     }
 
@@ -604,7 +625,7 @@ impl Resource {
         }
     }
 
-    fn keep_written(&mut self, volume: usize, peer: usize, written: Written) {
+    fn keep_written(&mut self, volume: VolumeIndex, peer: PeerIndex, written: Written) {
         if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
             target.written.push(written);
         }
@@ -612,7 +633,7 @@ impl Resource {
     }
 
     /// Flushes the ranges written so far, one flush at a time.
-    fn flush_written(&mut self, volume: usize, peer: usize) {
+    fn flush_written(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else { return };
         if target.written.is_empty() || !target.flushing.is_empty() {
             return;
@@ -628,8 +649,8 @@ impl Resource {
 
     pub(in crate::replica) fn on_target_flushed(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         number: u64,
         result: Result<(), DiskError>,
     ) {
@@ -663,7 +684,7 @@ impl Resource {
 
     /// Starts ending the resync when no blocks are left. A ping first makes sure that the source has read every
     /// acknowledgement.
-    pub(in crate::replica) fn try_finish_target(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn try_finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
         let left = self.bits_left(volume, peer);
         let writing = self.resync_writes.iter().any(|(_, write)| write.volume == volume && !write.abandoned);
@@ -688,8 +709,8 @@ impl Resource {
 
     /// Continues the resync steps that wait for a ping ack. A target finishes, or starts requesting now that an aborted
     /// resync's replies are drained. A source starts, or learns that no more acknowledgements will come.
-    pub(in crate::replica) fn on_ping_ack_for_resync(&mut self, peer: usize) {
-        for volume in 0..self.volumes.len() {
+    pub(in crate::replica) fn on_ping_ack_for_resync(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
             let answered = self.peers[peer].link().map_or(0, |link| link.pings_answered);
             let is_answered = |ping: Option<u64>| ping.is_some_and(|ping| ping <= answered);
             if is_answered(self.peers[peer].volumes[volume].start_after_ping) {
@@ -711,7 +732,7 @@ impl Resource {
         }
     }
 
-    fn finish_target(&mut self, volume: usize, peer: usize) {
+    fn finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let (now, left) = (self.now, self.bits_left(volume, peer));
         // A source that agreed to this node's detach continues alone, and its new generation may arrive before the
         // agreement.
@@ -748,12 +769,12 @@ impl Resource {
     }
 
     /// Writes the superblock once the cleared bits are on disk. The peer is notified after that.
-    pub(in crate::replica) fn target_pages_are_final(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn target_pages_are_final(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.after_superblock(volume, Then::TargetFinished(peer));
     }
 
     /// Notifies the source that the resync is finished, once the common generation is durable.
-    pub(in crate::replica) fn target_is_finished(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn target_is_finished(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.before_invalidation = None;
         }
@@ -763,7 +784,7 @@ impl Resource {
     }
 
     /// True if the payload matches the sender's data integrity digest, or has none.
-    pub(in crate::replica) fn digest_is_right(&self, peer: usize, digest: &Bytes, payload: &Bytes) -> bool {
+    pub(in crate::replica) fn digest_is_right(&self, peer: PeerIndex, digest: &Bytes, payload: &Bytes) -> bool {
         if digest.is_empty() {
             return true;
         }
@@ -773,7 +794,7 @@ impl Resource {
     }
 
     /// Abandons the writes of an aborted resync. Those already submitted still complete.
-    pub(in crate::replica) fn give_up_target_writes(&mut self, volume: usize) {
+    pub(in crate::replica) fn give_up_target_writes(&mut self, volume: VolumeIndex) {
         for (_, write) in self.resync_writes.iter_mut().filter(|(_, write)| write.volume == volume) {
             write.abandoned = true;
         }

@@ -11,6 +11,7 @@
 use crate::generation::Tuple;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Divergence, Packet};
 
@@ -24,14 +25,14 @@ pub struct SplitBrain {
 }
 
 impl Resource {
-    pub(in crate::replica) fn send_divergence(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(own) = self.own_tuple(volume, peer).filter(|_| self.has_feature(peer, Features::WORDS)) else {
             return;
         };
         if own.bitmap.is_none() && own.changed_blocks == 0 {
             return;
         }
-        let since = self.generation_began(volume);
+        let since = self.generation_began(volume.0);
         let node = self.peers[peer].settings.node_id.index();
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let (ranges, ranges_left) = disk.bitmap.ranges(disk.slot(node), Divergence::RANGES_MAX);
@@ -41,7 +42,7 @@ impl Resource {
 
     /// Stores the peer's divergence report. Ignored after the handshake, when its generations have already been
     /// compared.
-    pub(in crate::replica) fn on_divergence(&mut self, volume: usize, peer: usize, theirs: Divergence) {
+    pub(in crate::replica) fn on_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Divergence) {
         let is_compared = self.view(volume, peer).conn >= ConnectionState::Connected;
         if !is_compared && self.has_feature(peer, Features::WORDS) {
             self.peers[peer].volumes[volume].divergence = Some(theirs);
@@ -51,6 +52,7 @@ impl Resource {
     /// When the current data generation began, in seconds since 1970, if that was recorded.
     #[must_use]
     pub fn generation_began(&self, volume: usize) -> Option<u64> {
+        let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         let current = state.disk.as_ref()?.superblock.generations.current;
         let mut youngest_first = state.generations_began.iter().rev();
@@ -60,6 +62,7 @@ impl Resource {
     /// The peer's side of the volume's unresolved split brain, if there is one.
     #[must_use]
     pub fn split_brain(&self, volume: usize) -> Option<&SplitBrain> {
+        let volume = VolumeIndex(volume);
         self.peers.iter().find_map(|peer| peer.volumes[volume].split_brain.as_ref())
     }
 }

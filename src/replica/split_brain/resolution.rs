@@ -36,6 +36,7 @@ use crate::replica::admin::refusal::Refusal;
 use crate::replica::connection::RECONNECT_PAUSE;
 use crate::replica::connection::establish::{Establish, Pair};
 use crate::replica::connection::link::{Connection, Phase};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::auth::equal;
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
 use crate::wire::packet::{Packet, Protocol, Word};
@@ -99,15 +100,15 @@ impl Resource {
         if !keeps_ours {
             self.refuse_to_discard()?;
         }
-        let volumes = 0..self.volumes.len();
+        let volumes = self.volumes.indices();
         let is_connected =
-            |peer: usize| volumes.clone().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
-        if (0..self.peers.len()).any(is_connected) {
+            |peer: PeerIndex| volumes.clone().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+        if self.peers.indices().any(is_connected) {
             let sentence = format!("{} is connected: there is no split brain to resolve", self.settings.name);
             let refusal = Refusal::configuration(ConfigurationRefusal::AlreadyConnected, sentence);
             return Err(refusal.next(format!("status {}", self.settings.name)));
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             if !matches!(self.peers[peer].connection, Connection::Off) {
                 self.end_link(peer, ConnectionState::Disconnecting);
             }
@@ -125,14 +126,14 @@ impl Resource {
     pub(in crate::replica) fn settle_resolving(&mut self) {
         use ConnectionState as C;
         let Some(id) = self.commands.resolving else { return };
-        let volumes = 0..self.volumes.len();
+        let volumes = self.volumes.indices();
         // The loser saves its data before it replies to the source's bitmap. Until then it can still back out.
         let is_under_way = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
-        let agrees = |peer: usize| {
-            let is_solved = |volume: usize| self.peers[peer].volumes[volume].split_brain.is_none();
+        let agrees = |peer: PeerIndex| {
+            let is_solved = |volume: VolumeIndex| self.peers[peer].volumes[volume].split_brain.is_none();
             volumes.clone().all(|volume| is_under_way(self.view(volume, peer).conn) && is_solved(volume))
         };
-        let result = if (0..self.peers.len()).all(agrees) {
+        let result = if self.peers.indices().all(agrees) {
             Ok(())
         } else if let Some(alone) = self.peers.iter().find(|peer| matches!(peer.connection, Connection::Off)) {
             let reason = alone.reason.clone().unwrap_or_else(|| "the connection attempt was cancelled".into());
@@ -153,7 +154,7 @@ impl Resource {
             return;
         }
         self.forget_decision();
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             if self.peers[peer].link().is_some_and(|link| link.awaits_verdict) {
                 self.stand_alone_and_listen(peer, "the peer did not reply to the split-brain resolution");
             }
@@ -167,7 +168,7 @@ impl Resource {
 
     /// The resolution field for the local `Protocol` packet. A promotion cancels discard-my-data, and with it the
     /// decision.
-    pub(in crate::replica) fn own_word(&self, peer: usize) -> Option<Word> {
+    pub(in crate::replica) fn own_word(&self, peer: PeerIndex) -> Option<Word> {
         let is_known = self.has_feature(peer, Features::WORDS);
         let state = &self.peers[peer];
         let holds = match state.decided? {
@@ -180,7 +181,7 @@ impl Resource {
     // The peer is also connecting.
 
     /// Handles the resolution field of the peer's `Protocol` packet. Returns true if it ends the connection.
-    pub(in crate::replica) fn ends_with_word(&mut self, peer: usize, theirs: &Protocol) -> bool {
+    pub(in crate::replica) fn ends_with_word(&mut self, peer: PeerIndex, theirs: &Protocol) -> bool {
         let Some(word) = theirs.word.filter(|_| self.has_feature(peer, Features::WORDS)) else { return false };
         let name = self.peers[peer].settings.name.clone();
         match word {
@@ -223,7 +224,7 @@ impl Resource {
     }
 
     /// True if the peer's operator has chosen to keep the peer's data.
-    pub(in crate::replica) fn is_told_to_give_up(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn is_told_to_give_up(&self, peer: PeerIndex) -> bool {
         let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol.as_ref());
         let is_decided = |theirs: &Protocol| theirs.word == Some(Word::Decided) && !theirs.discard_my_data;
         self.has_feature(peer, Features::WORDS) && theirs.is_some_and(is_decided)
@@ -237,7 +238,7 @@ impl Resource {
 
     /// Disconnects and reconnects with discard-my-data, after the handshake found a split brain that the peer's
     /// operator resolved against this node.
-    pub(in crate::replica) fn give_up_and_meet_again(&mut self, peer: usize) {
+    pub(in crate::replica) fn give_up_and_meet_again(&mut self, peer: PeerIndex) {
         let sentence = "the peer's operator chose the peer's data, so this node's data is discarded";
         self.lose_connection(peer, ConnectionState::NetworkFailure, sentence);
         self.give_up_own(peer);
@@ -245,7 +246,7 @@ impl Resource {
 
     /// Waits for the peer's reaction after the handshake found a split brain. The peer finds it too, and has received
     /// the decision.
-    pub(in crate::replica) fn await_verdict(&mut self, peer: usize) {
+    pub(in crate::replica) fn await_verdict(&mut self, peer: PeerIndex) {
         if let Some(link) = self.peers[peer].link_mut() {
             link.awaits_verdict = true;
         }
@@ -255,19 +256,19 @@ impl Resource {
 
     /// Goes StandAlone, but accepts resolution connections so that an operator on either node can resolve the split
     /// brain.
-    pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: usize, reason: &str) {
+    pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: &str) {
         let knows_words = self.has_feature(peer, Features::WORDS);
         self.stand_alone(peer, reason);
         self.peers[peer].listens = knows_words && !self.going_down;
     }
 
-    pub(in crate::replica) fn stop_listening(&mut self, peer: usize) {
+    pub(in crate::replica) fn stop_listening(&mut self, peer: PeerIndex) {
         self.peers[peer].listens = false;
         self.dismiss(peer, Closing::AtOnce);
     }
 
     /// Accepts an incoming socket for a resolution connection.
-    pub(in crate::replica) fn give_audience(&mut self, peer: usize, socket: SocketId) {
+    pub(in crate::replica) fn give_audience(&mut self, peer: PeerIndex, socket: SocketId) {
         let now = self.now;
         let times = self.peers[peer].times();
         let audience = self.peers[peer].audience.get_or_insert_with(|| {
@@ -283,7 +284,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_audience_received(&mut self, peer: usize, socket: SocketId, bytes: &Bytes) {
+    pub(in crate::replica) fn on_audience_received(&mut self, peer: PeerIndex, socket: SocketId, bytes: &Bytes) {
         let now = self.now;
         let Some(audience) = &mut self.peers[peer].audience else { return };
         match &mut audience.stage {
@@ -301,7 +302,7 @@ impl Resource {
         }
     }
 
-    fn begin_speaking(&mut self, peer: usize) {
+    fn begin_speaking(&mut self, peer: PeerIndex) {
         let Some(audience) = self.peers[peer].audience.take() else { return };
         let Audience { stage: Stage::Meeting(establish), ends } = *audience else { return };
         if !establish.is_complete() {
@@ -319,7 +320,7 @@ impl Resource {
         self.listen(peer);
     }
 
-    fn say_in_audience(&mut self, peer: usize, packet: &Packet) {
+    fn say_in_audience(&mut self, peer: PeerIndex, packet: &Packet) {
         let Some(speaker) = self.peers[peer].speaker() else { return };
         let (socket, version, features) = (speaker.sockets[0], speaker.version, speaker.features);
         packet.encode(version, features, VolumeNumber(0), &mut self.out);
@@ -327,7 +328,7 @@ impl Resource {
         self.actions.push(Action::Send { socket, head, payload: None });
     }
 
-    fn listen(&mut self, peer: usize) {
+    fn listen(&mut self, peer: PeerIndex) {
         while let Some(speaker) = self.peers[peer].speaker() {
             match speaker.reader.next() {
                 Ok(Some((_, packet))) => self.on_audience_packet(peer, packet),
@@ -339,7 +340,7 @@ impl Resource {
 
     /// Runs the same steps as `handshake` on a resolution connection, up to the peer's `Protocol`. The local `Protocol`
     /// is the reply.
-    fn on_audience_packet(&mut self, peer: usize, packet: Packet) {
+    fn on_audience_packet(&mut self, peer: PeerIndex, packet: Packet) {
         let Some(speaker) = self.peers[peer].speaker() else { return };
         match (&speaker.phase, packet) {
             (_, Packet::InitialData | Packet::InitialMeta) => {}
@@ -380,7 +381,7 @@ impl Resource {
         }
     }
 
-    fn hear_word(&mut self, peer: usize, theirs: &Protocol) {
+    fn hear_word(&mut self, peer: PeerIndex, theirs: &Protocol) {
         let is_decided = theirs.word == Some(Word::Decided);
         let answer = match is_decided {
             true if theirs.discard_my_data || self.may_give_up() => Word::Heard,
@@ -413,7 +414,7 @@ impl Resource {
         }
     }
 
-    fn send_away(&mut self, peer: usize, reason: &str) {
+    fn send_away(&mut self, peer: PeerIndex, reason: &str) {
         let name = self.peers[peer].settings.name.clone();
         self.log(
             LogLevel::Debug,
@@ -422,7 +423,7 @@ impl Resource {
         self.dismiss(peer, Closing::AtOnce);
     }
 
-    fn dismiss(&mut self, peer: usize, how: Closing) {
+    fn dismiss(&mut self, peer: PeerIndex, how: Closing) {
         let Some(audience) = self.peers[peer].audience.take() else { return };
         match audience.stage {
             Stage::Meeting(establish) => {
@@ -436,7 +437,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_audience_closed(&mut self, peer: usize, socket: SocketId) {
+    pub(in crate::replica) fn on_audience_closed(&mut self, peer: PeerIndex, socket: SocketId) {
         let now = self.now;
         let Some(audience) = &mut self.peers[peer].audience else { return };
         let mut steps = Vec::new();
@@ -450,11 +451,11 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn audience_deadline(&self, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn audience_deadline(&self, peer: PeerIndex) -> Option<Instant> {
         self.peers[peer].audience.as_ref().map(|audience| audience.ends)
     }
 
-    pub(in crate::replica) fn on_audience_timer(&mut self, peer: usize) {
+    pub(in crate::replica) fn on_audience_timer(&mut self, peer: PeerIndex) {
         if self.audience_deadline(peer).is_some_and(|ends| ends <= self.now) {
             self.send_away(peer, "it timed out");
         }

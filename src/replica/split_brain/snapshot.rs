@@ -37,6 +37,7 @@ use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::volume::Pending;
 
 /// An operation on the store of an undo snapshot.
@@ -128,21 +129,21 @@ pub struct SnapshotView {
 #[derive(Clone, Debug)]
 pub(in crate::replica) enum StorePending {
     Begin {
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
     },
     Save {
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
         first: u64,
         end: u64,
     },
     Seal {
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
     },
     Mark {
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
         marks: [DiskMark; 2],
     },
@@ -152,7 +153,7 @@ pub(in crate::replica) enum StorePending {
         start: u64,
     },
     Remove {
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
     },
 }
@@ -185,7 +186,7 @@ pub(in crate::replica) enum Online {
 #[derive(Debug)]
 struct Making {
     number: u64,
-    peer: usize,
+    peer: PeerIndex,
     sectors: u64,
     stage: Stage,
     mark: DiskMark,
@@ -294,26 +295,26 @@ pub(in crate::replica) fn discards(strategy: Strategy, own: &Tuple) -> bool {
 impl Resource {
     pub(in crate::replica) fn store(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         snapshot: u64,
         pending: StorePending,
         operation: StoreOperation,
     ) {
         let ticket = Ticket(self.stores.insert(pending) as u64);
-        self.actions.push(Action::Store { volume, ticket, snapshot, operation });
+        self.actions.push(Action::Store { volume: volume.0, ticket, snapshot, operation });
     }
 
     /// Starts the undo snapshot for a resync that discards local writes, once the source's bitmap has arrived.
-    pub(in crate::replica) fn begin_snapshot(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.open_snapshot(volume, peer, None);
     }
 
     /// Blocks that a verify found to differ are about to be overwritten while the peer's writes go on.
-    pub(in crate::replica) fn begin_online_snapshot(&mut self, volume: usize, peer: usize, online: Online) {
+    pub(in crate::replica) fn begin_online_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, online: Online) {
         self.open_snapshot(volume, peer, Some(online));
     }
 
-    fn open_snapshot(&mut self, volume: usize, peer: usize, online: Option<Online>) {
+    fn open_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, online: Option<Online>) {
         let sectors = self.volumes[volume].device_sectors;
         let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
         let changed_blocks = self.peers[peer].volumes[volume].told_blocks.filter(|_| online.is_none());
@@ -353,7 +354,7 @@ impl Resource {
     }
 
     /// Registers a complete snapshot found at startup, before the disk is attached.
-    pub(in crate::replica) fn on_snapshot_found(&mut self, volume: usize, found: FoundSnapshot) {
+    pub(in crate::replica) fn on_snapshot_found(&mut self, volume: VolumeIndex, found: FoundSnapshot) {
         let mut copies = Copies::new(found.sectors);
         for (first, blocks) in found.saved {
             copies.found(first, first + blocks);
@@ -365,7 +366,7 @@ impl Resource {
     }
 
     /// Checks on attach that the disk is as this node left it, and abandons the undo snapshot if not.
-    pub(in crate::replica) fn recognise_disk(&mut self, volume: usize) {
+    pub(in crate::replica) fn recognise_disk(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let found = DiskMark::of(&disk.superblock);
         let Some(live) = self.volumes[volume].snapshots.live.as_mut() else { return };
@@ -384,7 +385,7 @@ impl Resource {
 
     /// True if the current superblock may be written. A snapshot's store must record its mark first, which this starts
     /// if necessary.
-    pub(in crate::replica) fn snapshot_knows_superblock(&mut self, volume: usize) -> bool {
+    pub(in crate::replica) fn snapshot_knows_superblock(&mut self, volume: VolumeIndex) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return true };
         let mark = DiskMark::of(&disk.superblock);
         let snapshots = &mut self.volumes[volume].snapshots;
@@ -404,7 +405,7 @@ impl Resource {
     }
 
     /// Updates the snapshot's record of the on-disk mark after a superblock write.
-    pub(in crate::replica) fn note_disk_mark(&mut self, volume: usize) {
+    pub(in crate::replica) fn note_disk_mark(&mut self, volume: VolumeIndex) {
         if let Some(live) = self.volumes[volume].snapshots.live.as_mut()
             && let Some(written) = live.writing.take()
         {
@@ -413,7 +414,7 @@ impl Resource {
     }
 
     /// Advances the volume's snapshot creation and copy-on-write as far as possible.
-    pub(in crate::replica) fn settle_snapshot(&mut self, volume: usize) {
+    pub(in crate::replica) fn settle_snapshot(&mut self, volume: VolumeIndex) {
         let Some(making) = self.volumes[volume].snapshots.making.as_ref() else {
             if self.volumes[volume].snapshots.live.is_some() {
                 self.pump_copies(volume);
@@ -445,7 +446,7 @@ impl Resource {
     }
 
     /// The number of writes to the data that are in flight or held.
-    fn data_writes(&self, volume: usize) -> usize {
+    fn data_writes(&self, volume: VolumeIndex) -> usize {
         let writes = self.pending.iter().filter(|(_, ticketed)| match &ticketed.pending {
             Pending::LocalWrite(write) => self.writes[*write].volume == volume,
             Pending::PeerWrite(write) => self.peer_write_volume(*write) == volume,
@@ -457,7 +458,7 @@ impl Resource {
     }
 
     /// Requests copies of more differing blocks, and moves on towards the seal once all are in the store.
-    fn copy_on(&mut self, volume: usize, mut cursor: u64) {
+    fn copy_on(&mut self, volume: VolumeIndex, mut cursor: u64) {
         let state = &mut self.volumes[volume];
         let (Some(making), Some(disk)) = (state.snapshots.making.as_mut(), state.disk.as_ref()) else { return };
         let source = &self.peers[making.peer];
@@ -501,7 +502,7 @@ impl Resource {
         }
     }
 
-    fn flush_for_snapshot(&mut self, volume: usize) {
+    fn flush_for_snapshot(&mut self, volume: VolumeIndex) {
         let Some(making) = self.volumes[volume].snapshots.making.as_mut() else { return };
         making.stage = Stage::Flushing;
         let pending = Pending::SnapshotFlush(volume, making.number);
@@ -509,7 +510,7 @@ impl Resource {
     }
 
     /// Begins writes that were held, unless the volume's present snapshot must hold them too.
-    fn resubmit_held(&mut self, volume: usize, held: impl IntoIterator<Item = (Ticket, DiskOperation)>) {
+    fn resubmit_held(&mut self, volume: VolumeIndex, held: impl IntoIterator<Item = (Ticket, DiskOperation)>) {
         for (ticket, operation) in held {
             if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
                 self.begin_held(volume, ticket, operation);
@@ -519,7 +520,7 @@ impl Resource {
 
     pub(in crate::replica) fn on_snapshot_flushed(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
         result: Result<(), DiskError>,
     ) {
@@ -565,7 +566,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_store_error(&mut self, volume: usize, number: u64, reason: &str) {
+    pub(in crate::replica) fn on_store_error(&mut self, volume: VolumeIndex, number: u64, reason: &str) {
         if self.volumes[volume].snapshots.making(number).is_some() {
             self.fail_snapshot(volume, reason);
         } else if self.volumes[volume].snapshots.live(number).is_some() {
@@ -574,7 +575,7 @@ impl Resource {
     }
 
     /// Makes a sealed snapshot the live one. It is durable, so the local data may now be discarded.
-    fn on_sealed(&mut self, volume: usize, number: u64) {
+    fn on_sealed(&mut self, volume: VolumeIndex, number: u64) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(making) = snapshots.making.take_if(|making| making.number == number) else { return };
         let Making { peer, sectors, mark, copies, online, held, .. } = making;
@@ -597,7 +598,7 @@ impl Resource {
         self.continue_after_snapshot(volume, peer, online);
     }
 
-    fn continue_after_snapshot(&mut self, volume: usize, peer: usize, online: Option<Online>) {
+    fn continue_after_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, online: Option<Online>) {
         match online {
             None if self.view(volume, peer).conn == ConnectionState::WfBitMapT => self.has_kept(volume, peer),
             None => {}
@@ -611,7 +612,7 @@ impl Resource {
 
     /// Handles a snapshot that cannot be completed. A repair fails, and a resync that requires it is refused, so that
     /// nothing is discarded.
-    pub(in crate::replica) fn fail_snapshot(&mut self, volume: usize, reason: &str) {
+    pub(in crate::replica) fn fail_snapshot(&mut self, volume: VolumeIndex, reason: &str) {
         let Some(making) = self.volumes[volume].snapshots.making.as_ref() else { return };
         let (peer, is_invalidated, online) = (making.peer, making.is_invalidated, making.online);
         self.drop_unfinished_snapshot(volume);
@@ -638,7 +639,7 @@ impl Resource {
 
     /// Lets the resync proceed without a snapshot, as after an `invalidate`, where the operator wants the peer's data
     /// regardless.
-    fn go_on_without_snapshot(&mut self, volume: usize, peer: usize, online: Option<Online>, reason: &str) {
+    fn go_on_without_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, online: Option<Online>, reason: &str) {
         let number = self.volumes[volume].settings.number;
         let sentence = if self.difference_state(volume) == DifferenceState::Found {
             format!("volume {number}: the resync overwrites the blocks that differ without saving them: {reason}")
@@ -653,32 +654,32 @@ impl Resource {
     }
 
     /// Whether that snapshot holds up a resync only for the sake of blocks that a verify found to differ.
-    pub(in crate::replica) fn saves_only_differences(&self, volume: usize, number: u64) -> bool {
+    pub(in crate::replica) fn saves_only_differences(&self, volume: VolumeIndex, number: u64) -> bool {
         let snapshots = &self.volumes[volume].snapshots;
         let making = snapshots.making.as_ref().filter(|_| snapshots.holds_up_resync(number));
         making.is_some_and(|making| self.peers[making.peer].volumes[volume].keeps_only_differences)
     }
 
     /// A block may differ because it is unreadable, and then only the resync can heal it.
-    pub(in crate::replica) fn skip_unreadable_snapshot(&mut self, volume: usize, error: &DiskError) {
+    pub(in crate::replica) fn skip_unreadable_snapshot(&mut self, volume: VolumeIndex, error: &DiskError) {
         let Some(peer) = self.volumes[volume].snapshots.making.as_ref().map(|making| making.peer) else { return };
         self.drop_unfinished_snapshot(volume);
         self.go_on_without_snapshot(volume, peer, None, &error.to_string());
     }
 
-    fn drop_unfinished_snapshot(&mut self, volume: usize) {
+    fn drop_unfinished_snapshot(&mut self, volume: VolumeIndex) {
         if let Some(making) = self.volumes[volume].snapshots.making.take() {
             self.remove_store(volume, making.number);
             self.resubmit_held(volume, making.held);
         }
     }
 
-    fn remove_store(&mut self, volume: usize, number: u64) {
+    fn remove_store(&mut self, volume: VolumeIndex, number: u64) {
         self.store(volume, number, StorePending::Remove { volume, number }, StoreOperation::Remove);
     }
 
     /// Logs why the live snapshot is no longer usable, and deletes it.
-    pub(in crate::replica) fn give_up_snapshot(&mut self, volume: usize, reason: &str) {
+    pub(in crate::replica) fn give_up_snapshot(&mut self, volume: VolumeIndex, reason: &str) {
         let Some(live) = self.volumes[volume].snapshots.live.as_ref() else { return };
         let number = self.volumes[volume].settings.number;
         let sentence = format!(
@@ -692,7 +693,7 @@ impl Resource {
 
     /// Deletes the live snapshot, and returns false if there is none. Held and new writes proceed once no process can
     /// find the store and mistake it for complete.
-    pub(in crate::replica) fn remove_snapshot(&mut self, volume: usize) -> bool {
+    pub(in crate::replica) fn remove_snapshot(&mut self, volume: VolumeIndex) -> bool {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(live) = snapshots.live.take() else { return false };
         let before = snapshots.over.take().map(|(_, held)| held).unwrap_or_default();
@@ -703,13 +704,13 @@ impl Resource {
         true
     }
 
-    fn on_removed(&mut self, volume: usize, number: u64) {
+    fn on_removed(&mut self, volume: VolumeIndex, number: u64) {
         let over = self.volumes[volume].snapshots.over.take_if(|(over, _)| *over == number);
         self.resubmit_held(volume, over.into_iter().flat_map(|(_, held)| held));
     }
 
     /// Deletes an undo snapshot whose retention time has expired.
-    pub(in crate::replica) fn on_snapshot_expired(&mut self, volume: usize, number: u64) {
+    pub(in crate::replica) fn on_snapshot_expired(&mut self, volume: VolumeIndex, number: u64) {
         if self.volumes[volume].snapshots.live(number).is_some() {
             let volume_number = self.volumes[volume].settings.number;
             self.log(LogLevel::Info, format!("volume {volume_number}: snapshot {number} has expired and is deleted"));
@@ -720,6 +721,7 @@ impl Resource {
     /// The volume's snapshot, or the one that is being made.
     #[must_use]
     pub fn snapshot(&self, volume: usize) -> Option<SnapshotView> {
+        let volume = VolumeIndex(volume);
         let snapshots = &self.volumes[volume].snapshots;
         let making = snapshots.making.as_ref().map(|making| (making.number, making.sectors, &making.copies, false));
         let live = snapshots.live.as_ref().map(|live| (live.number, live.sectors, &live.copies, true));

@@ -27,6 +27,7 @@ use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, 
 use crate::model::zeroes::is_zero;
 use crate::replica::action::{Area, DiskOperation, LogLevel};
 use crate::replica::event::DiskError;
+use crate::replica::index::VolumeIndex;
 use crate::replica::volume::Pending;
 use crate::replica::{Resource, volume};
 
@@ -211,7 +212,7 @@ impl volume::Volume {
 
 impl Resource {
     /// Starts queued reads of old block contents, up to the in-flight limit.
-    pub(in crate::replica) fn pump_copies(&mut self, volume: usize) {
+    pub(in crate::replica) fn pump_copies(&mut self, volume: VolumeIndex) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let numbers = [snapshots.live.as_ref().map(|live| live.number), snapshots.making_number()];
         for number in numbers.into_iter().flatten() {
@@ -226,7 +227,7 @@ impl Resource {
 
     pub(in crate::replica) fn on_snapshot_read(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
         (first, end): (u64, u64),
         result: Result<Bytes, DiskError>,
@@ -272,7 +273,7 @@ impl Resource {
     /// Skips the copy of blocks just read that no held write changes. Returns the ranges that must be saved.
     fn pass_unchanged(
         &mut self,
-        volume: usize,
+        volume: VolumeIndex,
         number: u64,
         (first, end): (u64, u64),
         payload: &Bytes,
@@ -301,7 +302,7 @@ impl Resource {
     }
 
     /// Records blocks as durable in the store, and starts the writes that waited only for them.
-    pub(in crate::replica) fn on_saved(&mut self, volume: usize, number: u64, first: u64, end: u64) {
+    pub(in crate::replica) fn on_saved(&mut self, volume: VolumeIndex, number: u64, first: u64, end: u64) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(copies) = snapshots.copies(number) else { return };
         if copies.has_all(first, end) {
@@ -312,7 +313,7 @@ impl Resource {
     }
 
     /// Starts every held write whose changed blocks are all saved.
-    fn release_held(&mut self, volume: usize, number: u64) {
+    fn release_held(&mut self, volume: VolumeIndex, number: u64) {
         let Some(live) = self.volumes[volume].snapshots.live(number) else { return };
         let copies = &live.copies;
         let free: Vec<Held> = live.held.extract_if(.., |held| copies.lets_go(held)).collect();
@@ -322,12 +323,12 @@ impl Resource {
     }
 
     /// Submits a held operation to the disk and starts its `disk-timeout`.
-    pub(in crate::replica) fn begin_held(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
+    pub(in crate::replica) fn begin_held(&mut self, volume: VolumeIndex, ticket: Ticket, operation: DiskOperation) {
         self.pending[ticket.0 as usize].since = Some(self.now);
         self.ask_disk(volume, ticket, operation);
     }
 
-    fn fail_held(&mut self, volume: usize, first: u64, end: u64, error: &DiskError) {
+    fn fail_held(&mut self, volume: VolumeIndex, first: u64, end: u64, error: &DiskError) {
         let Some(live) = self.volumes[volume].snapshots.live.as_mut() else { return };
         let failed: Vec<Held> = live.held.extract_if(.., |held| held.first < end && first < held.end).collect();
         for held in failed {

@@ -13,6 +13,7 @@ use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, RequestError};
 use crate::replica::event::DiskError;
+use crate::replica::index::VolumeIndex;
 use crate::replica::volume::Pending;
 
 /// The largest piece of a snapshot read, in sectors.
@@ -22,7 +23,7 @@ const PIECE_SECTORS: u64 = 2048;
 #[derive(Debug)]
 pub(in crate::replica) struct UndoRead {
     id: RequestId,
-    pub(in crate::replica) volume: usize,
+    pub(in crate::replica) volume: VolumeIndex,
     number: u64,
     parts: BTreeMap<u64, Bytes>,
     left: usize,
@@ -31,7 +32,7 @@ pub(in crate::replica) struct UndoRead {
 
 impl Resource {
     /// Starts a client's read of the undo snapshot: the data that this node had before it was discarded.
-    pub(in crate::replica) fn on_undo_request(&mut self, id: RequestId, volume: usize, range: SectorRange) {
+    pub(in crate::replica) fn on_undo_request(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange) {
         let live = self.volumes[volume].snapshots.live.as_ref();
         let Some(live) = live.filter(|live| range.end().0 <= live.sectors) else {
             return self.actions.push(Action::Reply { id, result: Err(RequestError::NoData) });

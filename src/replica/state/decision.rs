@@ -13,6 +13,7 @@ use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::split_brain::divergence::SplitBrain;
 use crate::replica::split_brain::snapshot::discards;
 use crate::wire::framing::Features;
@@ -103,7 +104,7 @@ fn two_primaries(word: AfterSplitBrain) -> AfterSplitBrain2 {
 
 impl Resource {
     /// Handles a P_STATE from the peer.
-    pub(in crate::replica) fn on_state(&mut self, volume: usize, peer: usize, word: StateWord) {
+    pub(in crate::replica) fn on_state(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
         let tuple = self.peer_tuple(volume, peer);
         let Some(mut theirs) = understand(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
             let reason = format!("invalid state word: {:#010x}", word.0);
@@ -179,7 +180,7 @@ impl Resource {
 
     /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
     /// is durable.
-    fn is_at_rest(&self, volume: usize) -> bool {
+    fn is_at_rest(&self, volume: VolumeIndex) -> bool {
         let is_written = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
         let state = &self.volumes[volume];
         // A disk that is also attaching has already been announced to the peer.
@@ -188,7 +189,7 @@ impl Resource {
     }
 
     /// Ignores the disk state in a P_STATE that was in flight when this node agreed to the peer's detach.
-    fn forget_leaving_disk(&mut self, volume: usize, peer: usize, theirs: &mut Theirs) {
+    fn forget_leaving_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &mut Theirs) {
         let agreed = &mut self.peers[peer].volumes[volume].detach_agreed;
         if *agreed && theirs.disk > DiskState::Negotiating {
             (theirs.disk, theirs.real_disk) = (DiskState::Failed, DiskState::Failed);
@@ -198,7 +199,7 @@ impl Resource {
     }
 
     /// Ignores the Inconsistent disk state in a P_STATE that was in flight when this node skipped the initial sync.
-    fn overlook_old_word(&mut self, volume: usize, peer: usize, word: StateWord, theirs: &mut Theirs) {
+    fn overlook_old_word(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord, theirs: &mut Theirs) {
         let declared = &mut self.peers[peer].volumes[volume].declared_equal;
         let is_old = word.pdsk() < DiskState::UpToDate.number();
         if *declared && is_old && theirs.disk == DiskState::Inconsistent {
@@ -210,7 +211,14 @@ impl Resource {
 
     /// Handles a P_STATE in which the target reports the end of the resync, or a late one from a finished resync. The
     /// target stays Inconsistent while its acknowledgements are outstanding.
-    fn consider_end_of_resync(&mut self, volume: usize, peer: usize, word: StateWord, old: View, theirs: &mut Theirs) {
+    fn consider_end_of_resync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        word: StateWord,
+        old: View,
+        theirs: &mut Theirs,
+    ) {
         use ConnectionState as C;
         let is_source = matches!(old.conn, C::SyncSource | C::PausedSyncS);
         let thinks_done = old.pdsk == DiskState::Inconsistent
@@ -243,8 +251,8 @@ impl Resource {
 
     /// Retries the P_STATE packets of attaching peers that were deferred until the local disk was at rest.
     fn answer_deferred(&mut self) {
-        for volume in 0..self.volumes.len() {
-            for peer in 0..self.peers.len() {
+        for volume in self.volumes.indices() {
+            for peer in self.peers.indices() {
                 if let Some(word) = self.peers[peer].volumes[volume].deferred_state.take() {
                     self.on_state(volume, peer, word);
                 }
@@ -263,7 +271,7 @@ impl Resource {
         }
     }
 
-    fn must_decide(&mut self, volume: usize, peer: usize, old: View, theirs: Theirs) -> bool {
+    fn must_decide(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, theirs: Theirs) -> bool {
         use ConnectionState as C;
         let known = self.peers[peer].volumes[volume].uuids.is_some() && self.volumes[volume].has_disk();
         if !known || theirs.disk < DiskState::Negotiating {
@@ -285,7 +293,7 @@ impl Resource {
 
     /// Compares generations, prepares the outcome (UUID repairs, all bits set for a full resync), and returns the new
     /// connection state.
-    fn decide(&mut self, volume: usize, peer: usize, theirs: Theirs) -> Result<ConnectionState, NoWay> {
+    fn decide(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Theirs) -> Result<ConnectionState, NoWay> {
         if self.peers[peer].loss_told && self.peers[peer].kept.is_none() {
             // The peer's disk must stay consistent while it is in the in-sync set.
             return Err(NoWay::AgainstRecord(
@@ -387,7 +395,7 @@ impl Resource {
     /// Disconnects and demotes an unused Primary that a split-brain policy makes the loser. The role must not change
     /// during a handshake, so a new one is needed. That one applies the policy for one Primary fewer, which may decide
     /// differently, so this node also sets discard-my-data. A promotion cancels that.
-    fn demote_and_meet_again(&mut self, peer: usize) {
+    fn demote_and_meet_again(&mut self, peer: PeerIndex) {
         self.lose_connection(
             peer,
             ConnectionState::NetworkFailure,
@@ -399,7 +407,7 @@ impl Resource {
     }
 
     /// Demotes this node if necessary and sets discard-my-data, as an operator would.
-    pub(in crate::replica) fn give_up_own(&mut self, peer: usize) {
+    pub(in crate::replica) fn give_up_own(&mut self, peer: PeerIndex) {
         if self.role == Role::Primary {
             if self.commands.demotion.is_some() || self.commands.promotion.is_some() {
                 return;
@@ -410,7 +418,7 @@ impl Resource {
     }
 
     /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
-    fn policies(&self, peer: usize, own_disk: DiskState, theirs: Theirs) -> Policies {
+    fn policies(&self, peer: PeerIndex, own_disk: DiskState, theirs: Theirs) -> Policies {
         if self.door.is_managed() {
             // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
             // replica is right.
@@ -434,7 +442,13 @@ impl Resource {
         }
     }
 
-    fn repair(&mut self, volume: usize, peer: usize, repair: generation::Repair, other: &mut generation::Tuple) {
+    fn repair(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        repair: generation::Repair,
+        other: &mut generation::Tuple,
+    ) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             repair.apply(&mut disk.superblock.generations, index, rules, other);
@@ -446,7 +460,7 @@ impl Resource {
         self.superblock_changed(volume);
     }
 
-    fn begin_outcome(&mut self, volume: usize, peer: usize, outcome: Outcome) -> ConnectionState {
+    fn begin_outcome(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) -> ConnectionState {
         let (conn, full) = match outcome {
             Outcome::Source { full } => (ConnectionState::WfBitMapS, full),
             Outcome::Target { full } => (ConnectionState::WfBitMapT, full),
@@ -470,7 +484,7 @@ impl Resource {
         conn
     }
 
-    fn refuse_handshake(&mut self, volume: usize, peer: usize, theirs: Theirs, reason: RefuseReason) {
+    fn refuse_handshake(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Theirs, reason: RefuseReason) {
         let sentence = reason.to_string();
         if matches!(reason, RefuseReason::UnrelatedData | RefuseReason::SplitBrain) {
             self.note_if_unrelated(volume, peer);
@@ -506,7 +520,7 @@ impl Resource {
     }
 
     /// Applies the peer's reported state together with the local decision.
-    fn take_state(&mut self, volume: usize, peer: usize, old: View, mut new: View, theirs: Theirs) {
+    fn take_state(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, mut new: View, theirs: Theirs) {
         use ConnectionState as C;
         new.peer = theirs.role;
         new.pdsk = theirs.real_disk;
@@ -615,8 +629,8 @@ impl Resource {
     }
 
     /// Clears `discard_my_data` and `has_new_terms` once all volumes are connected: both applied only until then.
-    fn forget_terms_if_all_connected(&mut self, peer: usize) {
-        let all = (0..self.volumes.len()).all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+    fn forget_terms_if_all_connected(&mut self, peer: PeerIndex) {
+        let all = self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if all {
             self.peers[peer].discard_my_data = false;
             self.peers[peer].has_new_terms = false;
@@ -625,7 +639,7 @@ impl Resource {
 
     /// After connecting, a diskless node adopts the peer's generation as the exposed one, unless its applications have
     /// seen a different one.
-    fn exchange_generations(&mut self, volume: usize, peer: usize) {
+    fn exchange_generations(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !self.volumes[volume].has_disk()
             && !self.is_other_than_exposed(volume, peer)
             && let Some(tuple) = self.peer_tuple(volume, peer)

@@ -17,6 +17,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::cluster_handshake::Precedence;
 use crate::replica::verify::is_verify;
 use crate::wire::extension::{Extension, RecordMessage};
@@ -81,13 +82,13 @@ impl RecordExchange {
 
 impl Resource {
     /// The attach has chosen a superblock: takes its record, or creates one.
-    pub(in crate::replica) fn load_disk_record(&mut self, volume: usize, device_bytes: u64) {
+    pub(in crate::replica) fn load_disk_record(&mut self, volume: VolumeIndex, device_bytes: u64) {
         let node = self.settings.node_id.index() as u64;
         let state = &mut self.volumes[volume];
         let found = state.record.candidates.iter().find(|(size, _)| *size == device_bytes);
         let found = found.map(|(_, record)| *record);
         let record = found.unwrap_or_else(|| {
-            let parts = [node, volume as u64, state.incarnations].map(u64::to_be_bytes);
+            let parts = [node, volume.0 as u64, state.incarnations].map(u64::to_be_bytes);
             let hash = Sha256::new().chain_update(self.settings.seed).chain_update(parts.as_flattened()).finalize();
             let id = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes")).max(1);
             DiskRecord { own: DiskVersion { id, counter: 0 }, ..DiskRecord::default() }
@@ -98,7 +99,7 @@ impl Resource {
     }
 
     /// Changes the record, and has the superblock written if that made a difference.
-    pub(in crate::replica) fn update_disk_record(&mut self, volume: usize, change: impl FnOnce(&mut DiskRecord)) {
+    pub(in crate::replica) fn update_disk_record(&mut self, volume: VolumeIndex, change: impl FnOnce(&mut DiskRecord)) {
         let before = self.volumes[volume].record.record;
         change(&mut self.volumes[volume].record.record);
         if self.volumes[volume].record.record != before {
@@ -107,7 +108,7 @@ impl Resource {
     }
 
     /// Has the superblock written for the sake of the record.
-    pub(in crate::replica) fn write_disk_record(&mut self, volume: usize) {
+    pub(in crate::replica) fn write_disk_record(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         if let Some(version) = state.usable_disk().map(|disk| disk.writer.record_changed()) {
             state.record.version = version;
@@ -116,17 +117,17 @@ impl Resource {
     }
 
     /// False while a change of the record is on its way to the disk.
-    pub(in crate::replica) fn is_disk_record_durable(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn is_disk_record_durable(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         state.disk.as_ref().filter(|_| state.has_disk()).is_none_or(|disk| disk.writer.is_durable(state.record.version))
     }
 
     /// Sends the record for the peer to compare. Precedes every P_UUIDS.
-    pub(in crate::replica) fn send_record_for_comparison(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_record_for_comparison(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_record_message(volume, peer, false);
     }
 
-    fn record_message(&self, volume: usize, peer: usize) -> Option<RecordMessage> {
+    fn record_message(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<RecordMessage> {
         let tuple = self.own_tuple(volume, peer)?;
         let RecordState { record, durable_counter, .. } = &self.volumes[volume].record;
         let known = record.peer.unwrap_or_default();
@@ -142,13 +143,18 @@ impl Resource {
         })
     }
 
-    fn send_record_message(&mut self, volume: usize, peer: usize, is_update: bool) {
+    fn send_record_message(&mut self, volume: VolumeIndex, peer: PeerIndex, is_update: bool) {
         let Some(message) = self.record_message(volume, peer).filter(|_| self.has_extension(peer)) else { return };
         self.peers[peer].volumes[volume].records.sent = Some(message);
         self.send_extension(volume, peer, &Extension::Record(RecordMessage { is_update, ..message }));
     }
 
-    pub(in crate::replica) fn on_record_message(&mut self, volume: usize, peer: usize, theirs: RecordMessage) {
+    pub(in crate::replica) fn on_record_message(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        theirs: RecordMessage,
+    ) {
         self.peers[peer].volumes[volume].records.received = Some(theirs);
         let view = self.view(volume, peer);
         if view.disk <= DiskState::Negotiating {
@@ -169,13 +175,13 @@ impl Resource {
         }
     }
 
-    fn are_both_in_sync_set(&self, peer: usize) -> bool {
-        self.expected.get(peer).is_some_and(|expected| expected.precedence == Precedence::NextHolder)
+    fn are_both_in_sync_set(&self, peer: PeerIndex) -> bool {
+        self.expected.get(peer.0).is_some_and(|expected| expected.precedence == Precedence::NextHolder)
     }
 
     /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
     /// not promote it until this has happened.
-    pub(in crate::replica) fn note_records_compared(&mut self, peer: usize) {
+    pub(in crate::replica) fn note_records_compared(&mut self, peer: PeerIndex) {
         if self.are_both_in_sync_set(peer) && self.volumes.iter().all(|volume| !volume.record.is_stale) {
             self.is_counted.get_or_insert(true);
         }
@@ -184,8 +190,8 @@ impl Resource {
     /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
     pub(in crate::replica) fn check_disk_records(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         verdict: Verdict,
         (own, theirs): (Tuple, Tuple),
         (peer_role, peer_disk): (Role, DiskState),
@@ -225,7 +231,7 @@ impl Resource {
     }
 
     /// The handshake has accepted the peer's disk: the bitmap refers to that disk from here on.
-    pub(in crate::replica) fn accept_peer_disk(&mut self, volume: usize, peer: usize, outcome: Outcome) {
+    pub(in crate::replica) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
         let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].records;
         let Some(theirs) = received else {
             // DRBD or an older shimai: its disk cannot be recognized later.
@@ -247,13 +253,13 @@ impl Resource {
     }
 
     /// Any disk is accepted as the peer's at the next handshake.
-    pub(in crate::replica) fn forget_peer_disk(&mut self, volume: usize) {
+    pub(in crate::replica) fn forget_peer_disk(&mut self, volume: VolumeIndex) {
         // No write of its own: the record goes out with the superblock that the handshake or the command writes.
         self.volumes[volume].record.record.peer = None;
     }
 
     /// Called after each event.
-    pub(in crate::replica) fn settle_disk_record(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn settle_disk_record(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !self.volumes[volume].has_disk() {
             return;
         }
@@ -272,7 +278,7 @@ impl Resource {
     }
 
     /// Whether the disks are equal, or a resync is making them equal.
-    fn is_replicating(&self, volume: usize, peer: usize) -> bool {
+    fn is_replicating(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         use ConnectionState as C;
         let view = self.view(volume, peer);
         let is_in_sync = (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate);
@@ -280,7 +286,7 @@ impl Resource {
             || matches!(view.conn, C::SyncSource | C::SyncTarget | C::PausedSyncS | C::PausedSyncT)
     }
 
-    fn raise_counter(&mut self, volume: usize, peer: usize, theirs: RecordMessage) {
+    fn raise_counter(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: RecordMessage) {
         if !self.is_replicating(volume, peer) {
             return;
         }
@@ -294,7 +300,7 @@ impl Resource {
             (Some(state.version), false, self.now + RAISE_INTERVAL);
     }
 
-    fn report_counter(&mut self, volume: usize, peer: usize, version: u64) {
+    fn report_counter(&mut self, volume: VolumeIndex, peer: PeerIndex, version: u64) {
         let state = &mut self.volumes[volume];
         if state.disk.as_ref().is_some_and(|disk| disk.writer.is_durable(version)) {
             (state.record.raised_in, state.record.durable_counter) = (None, state.record.record.own.counter);
@@ -306,7 +312,7 @@ impl Resource {
 
     /// The cluster manager delays a resync between two Secondaries until it has promoted one, and it could choose the stale one.
     /// So a stale disk whose handshake has ended without a resync makes itself Inconsistent.
-    fn invalidate_stale_disk(&mut self, volume: usize, peer: usize) {
+    fn invalidate_stale_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let is_candidate = self.role == Role::Secondary && self.volumes[volume].disk_state > DiskState::Inconsistent;
         if !is_candidate || !self.door.is_managed() {
             self.volumes[volume].record.is_stale = false;

@@ -9,6 +9,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::verify::is_verify;
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
@@ -24,7 +25,7 @@ pub(in crate::replica) struct FlagFacts {
 impl Resource {
     /// The combined local and peer state of a volume, for one peer.
     #[inline]
-    pub(in crate::replica) fn view(&self, volume: usize, peer: usize) -> View {
+    pub(in crate::replica) fn view(&self, volume: VolumeIndex, peer: PeerIndex) -> View {
         let towards = &self.peers[peer];
         let at = &towards.volumes[volume];
         let conn = if towards.conn < ConnectionState::WfReportParams { towards.conn } else { at.conn };
@@ -43,25 +44,25 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn rules(&self, volume: usize) -> Rules {
+    pub(in crate::replica) fn rules(&self, volume: VolumeIndex) -> Rules {
         let may_wait = self.settings.suspend_without_data || self.rejoin_deadline().is_some();
         Rules {
-            allow_two_primaries: (0..self.peers.len()).all(|peer| self.allows_two_primaries(peer)),
+            allow_two_primaries: self.peers.indices().all(|peer| self.allows_two_primaries(peer)),
             openers: self.volumes[volume].openers,
             // No data can arrive after the tenure ends, and I/O waiting for it would keep this node Primary.
             suspend_without_data: may_wait && !self.door.is_over(),
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
             differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].sync_added),
-            uses_last_disk: (0..self.peers.len()).any(|peer| self.exchanges_last_disk(peer)),
+            uses_last_disk: self.peers.indices().any(|peer| self.exchanges_last_disk(peer)),
         }
     }
 
     /// Changes a volume's state for one peer, if the state rules allow it.
     pub(in crate::replica) fn change(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         new: View,
         origin: Origin,
     ) -> Result<(), StateRefusal> {
@@ -75,20 +76,22 @@ impl Resource {
 
     /// Applies a state change that has already happened, as opposed to a requested one. An invalid state is logged and
     /// ignored.
-    pub(in crate::replica) fn change_fact(&mut self, volume: usize, peer: usize, new: View) {
+    pub(in crate::replica) fn change_fact(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
         if let Err(refusal) = self.change(volume, peer, new, Origin::Fact) {
             self.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}"));
         }
     }
 
-    fn commit(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    fn commit(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         if (old.role, old.disk) != (new.role, new.disk) {
             self.mark_kept(peer);
         }
         self.log_change(volume, peer, old, new);
         // Roles belong to the resource, so the other volumes change too.
         let shared = old.role != new.role || old.peer != new.peer;
-        let others: Vec<(usize, View)> = (0..self.volumes.len())
+        let others: Vec<(VolumeIndex, View)> = self
+            .volumes
+            .indices()
             .filter(|other| shared && *other != volume)
             .map(|other| (other, self.view(other, peer)))
             .collect();
@@ -126,7 +129,7 @@ impl Resource {
         }
     }
 
-    fn log_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    fn log_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         let states = [
             ("role", old.role.name(), new.role.name()),
             ("peer role", old.peer.name(), new.peer.name()),
@@ -142,7 +145,7 @@ impl Resource {
         }
     }
 
-    fn after_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    fn after_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         self.settle_crashed_primary(volume, peer, new);
         let flags_change = (old.role, old.disk, old.pdsk) != (new.role, new.disk, new.pdsk)
             || (old.peer != new.peer && new.pdsk < DiskState::Inconsistent)
@@ -197,8 +200,8 @@ impl Resource {
 
     /// True if every volume has an UpToDate disk, locally or on a connected peer.
     pub(in crate::replica) fn reaches_all_data(&self) -> bool {
-        (0..self.volumes.len()).all(|volume| {
-            (0..self.peers.len()).any(|peer| {
+        self.volumes.indices().all(|volume| {
+            self.peers.indices().any(|peer| {
                 let view = self.view(volume, peer);
                 let remote = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
                 view.disk == DiskState::UpToDate || remote
@@ -214,13 +217,13 @@ impl Resource {
         self.rejoin = None;
         if std::mem::take(&mut self.suspended_no_data) {
             self.log(LogLevel::Info, "UpToDate data is reachable again: I/O resumes");
-            (0..self.volumes.len()).for_each(|volume| self.release_frozen(volume));
+            self.volumes.indices().for_each(|volume| self.release_frozen(volume));
         }
     }
 
     /// Clears the crashed-Primary flag once both disks are UpToDate and no block is out of sync. A transient state
     /// while the peer detaches must not clear it.
-    fn settle_crashed_primary(&mut self, volume: usize, peer: usize, new: View) {
+    fn settle_crashed_primary(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
         let both = new.disk == DiskState::UpToDate && new.pdsk == DiskState::UpToDate;
         if both
             && self.bits_left(volume, peer) == 0
@@ -231,7 +234,7 @@ impl Resource {
     }
 
     /// Sends P_STATE after a change that the peer cannot infer by itself.
-    fn tell_state(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    fn tell_state(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         if new.conn < ConnectionState::Connected {
             return;
         }
@@ -250,8 +253,8 @@ impl Resource {
     /// Sends P_STATE for all volumes but the first after a role change. The role is per resource, so only the first
     /// volume sees it change, but the peer expects a packet per volume.
     pub(in crate::replica) fn tell_role_of_further_volumes(&mut self) {
-        for volume in 1..self.volumes.len() {
-            for peer in 0..self.peers.len() {
+        for volume in self.volumes.indices().skip(1) {
+            for peer in self.peers.indices() {
                 if self.view(volume, peer).conn >= ConnectionState::Connected {
                     self.send_state(volume, peer);
                 }
@@ -260,34 +263,39 @@ impl Resource {
     }
 
     /// Sends the current state as P_STATE.
-    pub(in crate::replica) fn send_state(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_state(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_last_disk(volume, peer);
         let word = self.view(volume, peer).word();
         self.send(peer, Stream::Data, volume, &Packet::State(word));
     }
 
     /// Sets the local disk state, for every peer, or directly if there is none.
-    pub(in crate::replica) fn set_disk_state(&mut self, volume: usize, disk: DiskState) {
+    pub(in crate::replica) fn set_disk_state(&mut self, volume: VolumeIndex, disk: DiskState) {
         if self.peers.is_empty() {
             self.volumes[volume].disk_state = disk;
             return;
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let view = View { disk, ..self.view(volume, peer) };
             self.change_fact(volume, peer, view);
         }
     }
 
     /// Sets a connection state below Connected for all volumes.
-    pub(in crate::replica) fn set_connection(&mut self, peer: usize, conn: ConnectionState) {
+    pub(in crate::replica) fn set_connection(&mut self, peer: PeerIndex, conn: ConnectionState) {
         self.set_connection_with(peer, conn, false);
     }
 
     /// Like `set_connection`. `peer_is_old` also outdates the peer's disks, as agreed when it disconnected.
-    pub(in crate::replica) fn set_connection_with(&mut self, peer: usize, conn: ConnectionState, peer_is_old: bool) {
-        let old: Vec<View> = (0..self.volumes.len()).map(|volume| self.view(volume, peer)).collect();
+    pub(in crate::replica) fn set_connection_with(
+        &mut self,
+        peer: PeerIndex,
+        conn: ConnectionState,
+        peer_is_old: bool,
+    ) {
+        let old: Vec<View> = self.volumes.indices().map(|volume| self.view(volume, peer)).collect();
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
-        for (volume, old) in old.into_iter().enumerate() {
+        for (volume, old) in self.volumes.indices().zip(old) {
             let left = if peer_is_old { old.with_old_peer() } else { old };
             let new = transition(old, View { conn, ..left }, self.rules(volume), Origin::Fact);
             match new {
@@ -303,12 +311,14 @@ impl Resource {
     }
 
     /// Collects the inputs for the superblock's flags.
-    pub(in crate::replica) fn flag_facts(&self, volume: usize) -> FlagFacts {
-        let views = (0..self.peers.len()).map(|peer| self.view(volume, peer));
+    pub(in crate::replica) fn flag_facts(&self, volume: VolumeIndex) -> FlagFacts {
+        let views = self.peers.indices().map(|peer| self.view(volume, peer));
         let diskless_primary =
             views.clone().any(|view| view.pdsk < DiskState::Inconsistent && view.peer == Role::Primary);
-        let peers = views
-            .enumerate()
+        let peers = self
+            .peers
+            .indices()
+            .zip(views)
             .map(|(peer, view)| {
                 let outdated = (DiskState::Inconsistent..=DiskState::Outdated).contains(&view.pdsk);
                 let connected = view.conn > ConnectionState::WfReportParams;
@@ -320,7 +330,7 @@ impl Resource {
 
     /// Requests a superblock write and runs `then` once it is durable. Without a disk nothing is written, and a waiting
     /// command gets a reply saying so.
-    pub(in crate::replica) fn after_superblock(&mut self, volume: usize, then: Then) {
+    pub(in crate::replica) fn after_superblock(&mut self, volume: VolumeIndex, then: Then) {
         self.superblock_changed(volume);
         match self.volumes[volume].disk.is_some() {
             true => self.volumes[volume].after_superblock(then),

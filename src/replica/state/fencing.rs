@@ -23,6 +23,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::{Handler, exit_words};
 use crate::replica::connection::link::Phase;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 
 /// The meaning of a `fence-peer` exit code.
@@ -53,35 +54,37 @@ fn judge(exit: Option<u8>, is_good: bool) -> Option<(Verdict, &'static str)> {
 
 impl Resource {
     /// The strictest fencing policy of all peers, for the state rules. A volume without a disk gets `dont-care`.
-    pub(in crate::replica) fn fencing_rule(&self, volume: usize) -> Fencing {
+    pub(in crate::replica) fn fencing_rule(&self, volume: VolumeIndex) -> Fencing {
         let policies = self.peers.iter().map(|peer| peer.settings.fencing);
         policies.max().filter(|_| self.volumes[volume].disk_state >= DiskState::Inconsistent).unwrap_or_default()
     }
 
     /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
     /// UpToDate.
-    pub(in crate::replica) fn needs_fence(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn needs_fence(&self, volume: VolumeIndex) -> bool {
         let awaits_record = self.door.is_managed() && self.role == Role::Secondary && self.is_counted.is_none();
         awaits_record
-            || (0..self.peers.len())
+            || self
+                .peers
+                .indices()
                 .any(|peer| self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_old(volume, peer))
     }
 
     /// True if the local metadata records the peer's disk as outdated.
-    fn was_peer_old(&self, volume: usize, peer: usize) -> bool {
+    fn was_peer_old(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let index = self.generation_index(volume, peer);
         let disk = self.volumes[volume].disk.as_ref();
         disk.is_some_and(|disk| disk.superblock.peer_flag(index, PeerFlags::OUTDATED))
     }
 
     /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
-    pub(in crate::replica) fn recall_parting(&mut self, volume: usize) {
-        for peer in 0..self.peers.len() {
+    pub(in crate::replica) fn recall_parting(&mut self, volume: VolumeIndex) {
+        for peer in self.peers.indices() {
             self.peers[peer].volumes[volume].parting = self.parting(volume, peer);
         }
     }
 
-    fn parting(&self, volume: usize, peer: usize) -> Parting {
+    fn parting(&self, volume: VolumeIndex, peer: PeerIndex) -> Parting {
         let index = self.generation_index(volume, peer);
         let crashed_alone = self.volumes[volume].disk.as_ref().is_some_and(|disk| {
             let was_connected = disk.superblock.peer_flag(index, PeerFlags::CONNECTED);
@@ -96,8 +99,8 @@ impl Resource {
     }
 
     /// With a fencing policy, restores an absent peer's Outdated state from the metadata of a newly attached disk.
-    pub(in crate::replica) fn recall_old_peers(&mut self, volume: usize) {
-        for peer in 0..self.peers.len() {
+    pub(in crate::replica) fn recall_old_peers(&mut self, volume: VolumeIndex) {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let is_unknown = view.conn < ConnectionState::WfReportParams && view.pdsk == DiskState::Unknown;
             let has_policy = self.peers[peer].settings.fencing != Fencing::DontCare;
@@ -108,7 +111,7 @@ impl Resource {
     }
 
     /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
-    pub(in crate::replica) fn freeze_for_fencing(&mut self, peer: usize) {
+    pub(in crate::replica) fn freeze_for_fencing(&mut self, peer: PeerIndex) {
         if !self.door.is_frozen() {
             self.door.freeze(true);
             let name = self.peers[peer].settings.name.clone();
@@ -117,15 +120,15 @@ impl Resource {
     }
 
     /// Starts fencing after a link has ended, if this node is Primary and the peer's disk state is unknown.
-    pub(in crate::replica) fn fence_lost_peer(&mut self, peer: usize) {
-        let is_lost = |volume: usize| self.view(volume, peer).pdsk >= DiskState::Unknown;
-        if self.role == Role::Primary && (0..self.volumes.len()).any(is_lost) {
+    pub(in crate::replica) fn fence_lost_peer(&mut self, peer: PeerIndex) {
+        let is_lost = |volume: VolumeIndex| self.view(volume, peer).pdsk >= DiskState::Unknown;
+        if self.role == Role::Primary && self.volumes.indices().any(is_lost) {
             self.begin_fence(peer);
         }
     }
 
     /// Runs `fence-peer` unless it is already running. Under a cluster manager, reports the lost replica instead.
-    pub(in crate::replica) fn begin_fence(&mut self, peer: usize) {
+    pub(in crate::replica) fn begin_fence(&mut self, peer: PeerIndex) {
         let is_asked = self.door.is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
         if self.peers[peer].fence.is_some() || !is_asked {
             return;
@@ -149,7 +152,7 @@ impl Resource {
     }
 
     /// Applies the result of `fence-peer`. Called only if the peer has not reconnected since the handler started.
-    pub(in crate::replica) fn on_fence_ended(&mut self, peer: usize, exit: Option<u8>) {
+    pub(in crate::replica) fn on_fence_ended(&mut self, peer: PeerIndex, exit: Option<u8>) {
         self.end_silent_handshake(peer);
         self.peers[peer].fence = None;
         self.stirred = true;
@@ -167,11 +170,11 @@ impl Resource {
     }
 
     /// Handles the removal of the peer from the in-sync set: its disk is Outdated while it is disconnected.
-    pub(in crate::replica) fn on_struck_off(&mut self, peer: usize) {
+    pub(in crate::replica) fn on_struck_off(&mut self, peer: PeerIndex) {
         self.stop_keeping(peer);
         let was_told = std::mem::take(&mut self.peers[peer].loss_told);
         self.stirred = true;
-        if was_told && (0..self.volumes.len()).any(|volume| self.begins_without_handshake(volume, peer)) {
+        if was_told && self.volumes.indices().any(|volume| self.begins_without_handshake(volume, peer)) {
             // The peer was only about to join the in-sync set, so the cluster log did not advance, which would have
             // ended the connection.
             self.lose_connection(
@@ -185,8 +188,8 @@ impl Resource {
         }
     }
 
-    fn follow_verdict(&mut self, peer: usize, verdict: Verdict) {
-        for volume in 0..self.volumes.len() {
+    fn follow_verdict(&mut self, peer: PeerIndex, verdict: Verdict) {
+        for volume in self.volumes.indices() {
             let view = self.view(volume, peer);
             let new = match verdict {
                 // The disk was attached on a Primary and has waited for this verdict, as a promotion would.
@@ -209,7 +212,7 @@ impl Resource {
 
     /// Drops a link whose handshake is unfinished. A hung peer's kernel still accepts connections, so such a peer does
     /// not count as back, and must delay neither the `fence-peer` result nor an operator.
-    pub(in crate::replica) fn end_silent_handshake(&mut self, peer: usize) {
+    pub(in crate::replica) fn end_silent_handshake(&mut self, peer: PeerIndex) {
         if self.peers[peer].link().is_some_and(|link| !matches!(link.phase, Phase::Up)) {
             let reason = "the peer accepted the connection but did not send its state";
             self.lose_connection(peer, ConnectionState::Timeout, reason);
@@ -224,7 +227,7 @@ impl Resource {
         if self.door.is_managed() {
             return self.thaw("every in-sync copy has all acknowledged writes");
         }
-        let pairs = || (0..self.peers.len()).flat_map(|peer| (0..self.volumes.len()).map(move |volume| (volume, peer)));
+        let pairs = || self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |volume| (volume, peer)));
         if pairs().all(|(volume, peer)| self.view(volume, peer).pdsk <= DiskState::Outdated && self.is_away(peer)) {
             return self.thaw("the peer is not in use");
         }
@@ -233,12 +236,12 @@ impl Resource {
         }
     }
 
-    fn is_away(&self, peer: usize) -> bool {
+    fn is_away(&self, peer: PeerIndex) -> bool {
         self.peers[peer].link().is_none()
     }
 
     /// True if the peer is connected again and either lacks nothing, or its own superblock shows that it lacks data.
-    fn is_followed_again(&self, volume: usize, peer: usize) -> bool {
+    fn is_followed_again(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let (view, at) = (self.view(volume, peer), &self.peers[peer].volumes[volume]);
         let is_settled = view.conn == ConnectionState::Connected || !at.target_may_be_done;
         view.conn >= ConnectionState::Connected && (is_settled || !at.generation_due)
@@ -250,11 +253,11 @@ impl Resource {
         if !self.door.is_frozen() {
             return;
         }
-        (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
+        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
         self.door.freeze(false);
         self.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
-        for peer in 0..self.peers.len() {
-            for volume in 0..self.volumes.len() {
+        for peer in self.peers.indices() {
+            for volume in self.volumes.indices() {
                 let is_due = std::mem::take(&mut self.peers[peer].volumes[volume].generation_due);
                 let view = self.view(volume, peer);
                 let is_followed = view.conn >= ConnectionState::Connected && has_contents(view.pdsk);
@@ -263,14 +266,14 @@ impl Resource {
                 }
             }
         }
-        (0..self.volumes.len()).for_each(|volume| self.release_frozen(volume));
+        self.volumes.indices().for_each(|volume| self.release_frozen(volume));
         self.stirred = true;
     }
 
     /// Thaws a frozen Primary that is being demoted. A volume without out-of-sync blocks needs no new generation.
     pub(in crate::replica) fn thaw_for_demotion(&mut self) {
-        for peer in 0..self.peers.len() {
-            for volume in 0..self.volumes.len() {
+        for peer in self.peers.indices() {
+            for volume in self.volumes.indices() {
                 let has_written = self.bits_left(volume, peer) > 0;
                 self.peers[peer].volumes[volume].generation_due &= has_written;
             }
@@ -279,18 +282,24 @@ impl Resource {
     }
 
     /// Runs `unfence-peer` on the source after a resync, if all disks on both nodes are UpToDate.
-    pub(in crate::replica) fn tell_unfenced(&mut self, peer: usize) {
-        let is_good = |volume: usize| {
+    pub(in crate::replica) fn tell_unfenced(&mut self, peer: PeerIndex) {
+        let is_good = |volume: VolumeIndex| {
             let view = self.view(volume, peer);
             view.disk == DiskState::UpToDate && view.pdsk == DiskState::UpToDate
         };
-        if self.peers[peer].settings.fencing != Fencing::DontCare && (0..self.volumes.len()).all(is_good) {
+        if self.peers[peer].settings.fencing != Fencing::DontCare && self.volumes.indices().all(is_good) {
             self.run_handler(Handler::UnfencePeer, None, Some(peer));
         }
     }
 
     /// Runs `pri-on-incon-degr` when a Primary has just lost its last UpToDate disk.
-    pub(in crate::replica) fn tell_degraded_primary(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    pub(in crate::replica) fn tell_degraded_primary(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        old: View,
+        new: View,
+    ) {
         let has_none = |view: View| {
             view.role == Role::Primary && view.disk < DiskState::UpToDate && view.pdsk < DiskState::UpToDate
         };

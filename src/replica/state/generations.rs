@@ -15,6 +15,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::tenure::OnLoss;
 use crate::replica::verify::is_verify;
 use crate::wire::framing::Stream;
@@ -37,7 +38,7 @@ fn lost_a_target(old: View, new: View) -> bool {
 }
 
 impl Resource {
-    pub(in crate::replica) fn history_rules(&self, volume: usize) -> HistoryRules {
+    pub(in crate::replica) fn history_rules(&self, volume: VolumeIndex) -> HistoryRules {
         match self.volumes[volume].disk.as_ref().map(|disk| disk.superblock.format) {
             Some(Format::V09) => HistoryRules::V09 { own: self.settings.node_id, in_step: 0 },
             Some(Format::V08) | None => HistoryRules::V08,
@@ -45,12 +46,18 @@ impl Resource {
     }
 
     /// The index of the peer's entry in the superblock's generation set.
-    pub(in crate::replica) fn generation_index(&self, volume: usize, peer: usize) -> usize {
+    pub(in crate::replica) fn generation_index(&self, volume: VolumeIndex, peer: PeerIndex) -> usize {
         let node = self.peers[peer].settings.node_id.index();
         self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.peer_index(node))
     }
 
-    pub(in crate::replica) fn generation_after_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    pub(in crate::replica) fn generation_after_change(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        old: View,
+        new: View,
+    ) {
         let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
         let somebody_writes = new.role == Role::Primary || new.peer == Role::Primary;
         // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
@@ -89,7 +96,7 @@ impl Resource {
             self.volumes[volume].unnamed_until.iter_mut().for_each(|until| *until = now);
         }
         let gone = new.conn < ConnectionState::Connected || new.pdsk <= DiskState::Failed;
-        let current = |this: &Self| this.superblock(volume).map(|superblock| superblock.generations.current);
+        let current = |this: &Self| this.superblock(volume.0).map(|superblock| superblock.generations.current);
         let before = current(self);
         if old.conn >= ConnectionState::Connected && old.pdsk > DiskState::Failed && gone {
             if old.conn == ConnectionState::StartingSyncS || self.peers[peer].volumes[volume].unheard_equal_start {
@@ -130,7 +137,7 @@ impl Resource {
 
     /// Starts a new generation for writes that only this node will have. If the reply gate says to wait, marks it as
     /// due instead.
-    pub(in crate::replica) fn go_on_alone(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn go_on_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.on_replica_lost(peer) {
             OnLoss::GoOn => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
@@ -142,7 +149,7 @@ impl Resource {
 
     /// Starts a new generation when an in-sync peer fails a write. Its new disk state comes on the other stream,
     /// possibly after the write is acknowledged and the local disk is lost.
-    pub(in crate::replica) fn part_from_refuser(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn part_from_refuser(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         let is_in_step = view.conn == ConnectionState::Connected || is_verify(view.conn);
         if is_in_step && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate) {
@@ -152,7 +159,7 @@ impl Resource {
 
     /// True if this node is starting a resync as source, and the target has not yet shown that its superblock has left
     /// the shared generation.
-    pub(in crate::replica) fn target_may_be_equal(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn target_may_be_equal(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         use ConnectionState as C;
         let conn = self.view(volume, peer).conn;
         let is_source = matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS);
@@ -160,7 +167,7 @@ impl Resource {
     }
 
     /// True if the peer may hold the current generation as good data, so that writing alone needs a new one.
-    fn needs_generation(&self, volume: usize, peer: usize) -> bool {
+    fn needs_generation(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let index = self.generation_index(volume, peer);
         let disk = self.volumes[volume].disk.as_ref();
         let counts = disk.is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
@@ -169,9 +176,9 @@ impl Resource {
 
     /// Starts the generations deferred by a freeze, for a peer that ignores the bitmap between equal generations.
     /// Returns true if any started: the connection must then end, so that the next handshake reports them.
-    pub(in crate::replica) fn begin_due_generations(&mut self, peer: usize) -> bool {
-        let due: Vec<usize> =
-            (0..self.volumes.len()).filter(|volume| self.peers[peer].volumes[*volume].generation_due).collect();
+    pub(in crate::replica) fn begin_due_generations(&mut self, peer: PeerIndex) -> bool {
+        let due: Vec<VolumeIndex> =
+            self.volumes.indices().filter(|volume| self.peers[peer].volumes[*volume].generation_due).collect();
         for volume in &due {
             self.peers[peer].volumes[*volume].generation_due = false;
             self.begin_generation_alone(*volume, peer);
@@ -180,12 +187,12 @@ impl Resource {
     }
 
     /// Calls `begin_due_generations` if the peer still has this volume's current generation.
-    pub(in crate::replica) fn begin_due_generations_if_equal(&mut self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn begin_due_generations_if_equal(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.has_same_generation(volume, peer) && self.begin_due_generations(peer)
     }
 
     /// True if the peer's last reported current generation equals the local one.
-    pub(in crate::replica) fn has_same_generation(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn has_same_generation(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
         own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current))
     }
@@ -193,7 +200,7 @@ impl Resource {
     /// Records the generation that applications last saw (`exposed`) when the disk, previously in state `old`, is lost.
     /// On a resync target that is the source's generation. If the current generation is not durable yet, no write was
     /// acknowledged under it, so its parent is used.
-    fn expose(&mut self, volume: usize, peer: usize, old: DiskState) {
+    fn expose(&mut self, volume: VolumeIndex, peer: PeerIndex, old: DiskState) {
         self.wait_for_name(volume, peer, old);
         if old != DiskState::UpToDate {
             return self.expose_other_than_disk(volume, peer);
@@ -222,7 +229,7 @@ impl Resource {
 
     /// Sets the exposed generation after losing a disk that was not UpToDate and may not have recorded that. Uses the
     /// peer's last generation, unless this node is disconnected and has started a successor of it.
-    fn expose_other_than_disk(&mut self, volume: usize, peer: usize) {
+    fn expose_other_than_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let theirs = self.peers[peer].volumes[volume].known_generation().unwrap_or_default();
         let is_away = self.peer_tuple(volume, peer).is_none();
         let own = self.own_tuple(volume, peer).filter(|own| is_away && !own.bitmap.is_none());
@@ -234,7 +241,7 @@ impl Resource {
     /// Holds back replies after a Primary loses its disk, until the peer has a new generation. New writes reach only
     /// the peer, while the local superblock still claims equal data. If both nodes lost power now, the local disk would
     /// win as that of a crashed Primary.
-    fn wait_for_name(&mut self, volume: usize, peer: usize, old: DiskState) {
+    fn wait_for_name(&mut self, volume: VolumeIndex, peer: PeerIndex, old: DiskState) {
         let view = self.view(volume, peer);
         let is_served = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
         let begins_one = self.peer_tuple(volume, peer).is_some_and(|theirs| theirs.bitmap.is_none());
@@ -247,7 +254,7 @@ impl Resource {
     }
 
     /// Like `wait_for_name`, for a resync source that lost its disk and whose target turns out to have finished.
-    fn wait_for_name_of_target(&mut self, volume: usize, peer: usize) {
+    fn wait_for_name_of_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let exposed = self.volumes[volume].exposed;
         let has_named = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
         if self.role == Role::Primary && !self.peer_tuple(volume, peer).is_some_and(has_named) {
@@ -256,13 +263,13 @@ impl Resource {
     }
 
     /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
-    pub(in crate::replica) fn stop_waiting_for_name(&mut self, volume: usize) {
+    pub(in crate::replica) fn stop_waiting_for_name(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].unnamed_until.take().is_some() {
             self.release_frozen(volume);
         }
     }
 
-    pub(in crate::replica) fn on_naming_timer(&mut self, volume: usize) {
+    pub(in crate::replica) fn on_naming_timer(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].unnamed_until.is_some_and(|until| until <= self.now) {
             let number = self.volumes[volume].settings.number;
             self.log(LogLevel::Warn, format!("volume {number}: the peer did not start a new generation for its disk"));
@@ -272,7 +279,7 @@ impl Resource {
 
     /// Sets the crashed-Primary flag if blocks are out of sync. The disks may reconnect with equal generations and the
     /// peer unaware of the pending resync, and then only a crashed Primary's bitmap is used.
-    fn insist_on_bits(&mut self, volume: usize, peer: usize) {
+    fn insist_on_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let differs = self.bits_left(volume, peer) > 0;
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| differs) {
             disk.crashed_primary = true;
@@ -283,7 +290,7 @@ impl Resource {
     /// Cancels a resync between equal generations if the connection ends before the target shows that it has the resync
     /// UUID. The target may still hold the current generation as good. The UUID moves to the history, and the ordinary
     /// rules apply again.
-    pub(in crate::replica) fn take_back_unheard_start(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn take_back_unheard_start(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].unheard_equal_start) {
             return;
         }
@@ -302,7 +309,7 @@ impl Resource {
 
     /// Starts a new generation before continuing without the peer: always if the cluster manager has supplied one,
     /// otherwise if the peer may have the current one.
-    pub(in crate::replica) fn begin_generation_alone(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].given_generation.is_some() {
             self.peers[peer].volumes[volume].target_may_be_done = false;
             return self.begin_generation(volume, peer);
@@ -313,7 +320,7 @@ impl Resource {
 
     /// Starts a new generation if a lost resync target may have finished, even though the bitmap UUID is set. The
     /// resync UUID stays as the bitmap's base, and the generation that the target may have is remembered.
-    pub(in crate::replica) fn begin_generation_after_sync(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_generation_after_sync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if std::mem::take(&mut self.peers[peer].volumes[volume].target_may_be_done) {
             self.begin_generation(volume, peer);
         }
@@ -325,7 +332,7 @@ impl Resource {
     ///
     /// Call this only once the target has accepted the resync. Its disk is then Outdated, so it cannot be promoted
     /// unaware of those writes.
-    pub(in crate::replica) fn part_from_target(&mut self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn part_from_target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let is_source = self.view(volume, peer).conn == ConnectionState::WfBitMapS;
         if is_source && self.role == Role::Primary && self.peers[peer].volumes[volume].target_may_be_done {
             self.peers[peer].volumes[volume].generation_due = false;
@@ -336,17 +343,17 @@ impl Resource {
 
     /// True if `part_from_target` is still due. No write starts meanwhile, but one from before the handshake may be in
     /// flight.
-    pub(in crate::replica) fn is_yet_to_part(&self, volume: usize) -> bool {
-        let waits = |peer: usize| {
+    pub(in crate::replica) fn is_yet_to_part(&self, volume: VolumeIndex) -> bool {
+        let waits = |peer: PeerIndex| {
             self.peers[peer].volumes[volume].target_may_be_done
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapS
         };
-        self.role == Role::Primary && (0..self.peers.len()).any(waits)
+        self.role == Role::Primary && self.peers.indices().any(waits)
     }
 
     /// Calls `part_from_target` as soon as the target reports Outdated, which may be long before its bitmap arrives.
     /// The local bitmap must be fully sent, because kernel DRBD accepts nothing between its pieces.
-    pub(in crate::replica) fn settle_target(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn settle_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         let follows = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;
         if follows && !self.is_sending_bitmap(volume, peer) {
@@ -355,7 +362,7 @@ impl Resource {
     }
 
     /// Starts a new generation unless the peer's bitmap UUID is already set.
-    pub(in crate::replica) fn begin_generation_if_none(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_generation_if_none(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let index = self.generation_index(volume, peer);
         let counts =
             self.volumes[volume].disk.as_ref().is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
@@ -365,7 +372,7 @@ impl Resource {
     }
 
     /// Starts a new generation. Replies wait until it is durable.
-    pub(in crate::replica) fn begin_generation(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let given = self.volumes[volume].given_generation.take().or_else(|| self.interim_generation(volume));
         let mut random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
@@ -386,7 +393,7 @@ impl Resource {
 
     /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
     /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
-    pub(in crate::replica) fn part_from_reader(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn part_from_reader(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].may_be_read_there) && !self.has_continuation(volume) {
             return;
         }
@@ -394,7 +401,7 @@ impl Resource {
             self.peers[peer].volumes[volume].target_may_be_done = true;
             return;
         }
-        let began = self.generation_began(volume);
+        let began = self.generation_began(volume.0);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         generation::rename_current(&mut disk.superblock.generations, self.random.next_u64());
         self.publish_generation(volume, began);
@@ -402,19 +409,23 @@ impl Resource {
 
     /// Publishes a generation that changed in memory: writes the superblock first, then notifies peers and releases
     /// replies.
-    fn publish_generation(&mut self, volume: usize, began: Option<u64>) {
-        let Some(current) = self.superblock(volume).map(|superblock| superblock.generations.current) else { return };
+    fn publish_generation(&mut self, volume: VolumeIndex, began: Option<u64>) {
+        let Some(current) = self.superblock(volume.0).map(|superblock| superblock.generations.current) else { return };
         let version = self.superblock_changed(volume);
         self.volumes[volume].reply_gate = version;
         self.volumes[volume].after_superblock(Then::TellPeers);
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
-        self.actions.push(crate::replica::action::Action::NoteGeneration { volume, generation: current, began });
+        self.actions.push(crate::replica::action::Action::NoteGeneration {
+            volume: volume.0,
+            generation: current,
+            began,
+        });
     }
 
     /// Sends the UUIDs to connected peers once the new generation is durable.
-    pub(in crate::replica) fn tell_generation(&mut self, volume: usize) {
-        for peer in 0..self.peers.len() {
+    pub(in crate::replica) fn tell_generation(&mut self, volume: VolumeIndex) {
+        for peer in self.peers.indices() {
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 self.send_uuids(volume, peer);
             }
@@ -422,7 +433,7 @@ impl Resource {
     }
 
     /// The local generation UUIDs and flags, as sent to and compared with `peer`.
-    pub(in crate::replica) fn own_tuple(&self, volume: usize, peer: usize) -> Option<Tuple> {
+    pub(in crate::replica) fn own_tuple(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Tuple> {
         let disk = self.volumes[volume].disk.as_ref()?;
         let node = self.peers[peer].settings.node_id.index();
         let mut tuple = generation::tuple_of(&disk.superblock.generations, disk.peer_index(node));
@@ -438,11 +449,11 @@ impl Resource {
     }
 
     /// Sends P_UUIDS; a node without a disk has none to send.
-    pub(in crate::replica) fn send_uuids(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_uuids(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_uuids_with(volume, peer, UuidFlags::default());
     }
 
-    pub(in crate::replica) fn send_uuids_with(&mut self, volume: usize, peer: usize, extra: UuidFlags) {
+    pub(in crate::replica) fn send_uuids_with(&mut self, volume: VolumeIndex, peer: PeerIndex, extra: UuidFlags) {
         let Some(tuple) = self.own_tuple(volume, peer) else { return };
         self.peers[peer].volumes[volume].told_blocks = Some(tuple.changed_blocks);
         self.send_record_for_comparison(volume, peer);
@@ -465,7 +476,7 @@ impl Resource {
     }
 
     /// The peer's generation UUIDs and flags from its last P_UUIDS.
-    pub(in crate::replica) fn peer_tuple(&self, volume: usize, peer: usize) -> Option<Tuple> {
+    pub(in crate::replica) fn peer_tuple(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Tuple> {
         let uuids = self.peers[peer].volumes[volume].uuids.as_ref()?;
         Some(Tuple {
             current: uuids.current,
@@ -480,7 +491,7 @@ impl Resource {
     }
 
     /// Sets the cached copy of the peer's generations to the local ones, after a resync has made them equal.
-    pub(in crate::replica) fn equate_generations(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn equate_generations(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(own) = self.own_tuple(volume, peer) else { return };
         if let Some(uuids) = self.peers[peer].volumes[volume].uuids.as_mut() {
             uuids.current = own.current;
@@ -490,7 +501,7 @@ impl Resource {
     }
 
     /// Handles a P_UUIDS from the peer.
-    pub(in crate::replica) fn on_uuids(&mut self, volume: usize, peer: usize, uuids: Uuids) {
+    pub(in crate::replica) fn on_uuids(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: Uuids) {
         let skip = uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC);
         let current = uuids.current;
         let is_inconsistent = uuids.flags.contains(UuidFlags::INCONSISTENT);
@@ -539,7 +550,7 @@ impl Resource {
 
     /// True if this node is a diskless Primary and the peer brings a disk of a generation other than the one
     /// applications have seen.
-    pub(in crate::replica) fn is_old_to_us(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_old_to_us(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         // A Consistent peer disk is one that this node went Ahead of. Its earlier packets may still arrive.
         let comes =
@@ -548,14 +559,19 @@ impl Resource {
     }
 
     /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
-    pub(in crate::replica) fn is_other_than_exposed(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_other_than_exposed(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let exposed = self.volumes[volume].exposed;
         let current = self.peers[peer].volumes[volume].known_generation();
         let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));
         self.role == Role::Primary && self.volumes[volume].disk_state < DiskState::Inconsistent && is_other
     }
 
-    fn adopt_skipped_sync(&mut self, volume: usize, peer: usize, current: crate::model::generation_id::GenerationId) {
+    fn adopt_skipped_sync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        current: crate::model::generation_id::GenerationId,
+    ) {
         let index = self.generation_index(volume, peer);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         generation::adopt_skip_initial_sync(&mut disk.superblock.generations, index, current);

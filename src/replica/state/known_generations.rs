@@ -15,6 +15,7 @@ use std::fmt;
 use crate::generation::{LastDisk, Tuple};
 use crate::model::generation_id::GenerationId;
 use crate::replica::Resource;
+use crate::replica::index::VolumeIndex;
 
 /// The generations that a node has last seen on its own disk and on the peer's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,12 +66,14 @@ impl Resource {
     /// What the next process should be given through [`Self::restore_known_generations`]. It changes only with a generation.
     #[must_use]
     pub fn known_generations(&self, volume: usize) -> KnownGenerations {
+        let volume = VolumeIndex(volume);
         let records = &self.volumes[volume].records;
         KnownGenerations { own: records.own.tuple(), peer: records.peer }
     }
 
     /// Takes over what an earlier process knew. Call it before the first event.
     pub fn restore_known_generations(&mut self, volume: usize, known: KnownGenerations) {
+        let volume = VolumeIndex(volume);
         if self.tracks_last_disks() {
             let records = &mut self.volumes[volume].records;
             records.own = known.own.map_or(LastDisk::Unknown, LastDisk::Recorded);

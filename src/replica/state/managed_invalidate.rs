@@ -13,6 +13,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// The reply to a request for a full resync that the next connection will begin. Only with `Features::LAST_DISK`.
 pub(in crate::replica) const AFTER_RECONNECT: i32 = 2;
@@ -21,12 +22,16 @@ const RECONNECT_REASON: &str = "the invalidated copy leaves the cluster's in-syn
 
 impl Resource {
     /// Whether a full resync to the peer must wait until the record has dropped the peer's copy.
-    pub(in crate::replica) fn must_drop_peer_first(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn must_drop_peer_first(&self, peer: PeerIndex) -> bool {
         self.role == Role::Primary && self.door.counts(peer) && !Mutant::InvalidateInSyncCopy.active()
     }
 
     /// Marks every block for the peer, unless the peer's copy is the only one in the set.
-    pub(in crate::replica) fn mark_for_full_resync(&mut self, volume: usize, peer: usize) -> Result<(), StateRefusal> {
+    pub(in crate::replica) fn mark_for_full_resync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+    ) -> Result<(), StateRefusal> {
         if !self.door.counts_own() || self.awaits_manager() {
             return Err(StateRefusal::InTransientState);
         }
@@ -35,7 +40,7 @@ impl Resource {
     }
 
     /// `invalidate-remote` on the Primary. It is answered when the marks are durable.
-    pub(in crate::replica) fn invalidate_in_sync_peer(&mut self, id: CommandId, volume: usize, peer: usize) {
+    pub(in crate::replica) fn invalidate_in_sync_peer(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
         if let Err(code) = self.mark_for_full_resync(volume, peer) {
             return self.answer(id, Err(code.into()));
         }
@@ -44,7 +49,7 @@ impl Resource {
     }
 
     /// The Primary has replied [`AFTER_RECONNECT`] to `invalidate` on this node.
-    pub(in crate::replica) fn await_full_resync(&mut self, id: CommandId, volume: usize, peer: usize) {
+    pub(in crate::replica) fn await_full_resync(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
         // The Primary's marks are not durable yet. With these, any resync is a full one.
         self.set_all_bits(volume, peer);
         self.commands.invalidating.push((volume, id));
@@ -53,10 +58,11 @@ impl Resource {
 
     /// Called after each event. Answers `invalidate` when the disk is Inconsistent, or when no resync will begin.
     pub(in crate::replica) fn settle_invalidations(&mut self) {
+        let Some(peer) = self.sole_peer() else { return };
         for (volume, id) in std::mem::take(&mut self.commands.invalidating) {
-            let view = self.view(volume, 0);
+            let view = self.view(volume, peer);
             let is_target = matches!(view.conn, ConnectionState::WfBitMapT | ConnectionState::WfSyncUuid);
-            let is_expected = is_target || view.conn < ConnectionState::Connected && self.expects(0);
+            let is_expected = is_target || view.conn < ConnectionState::Connected && self.expects(peer.0);
             if view.disk == DiskState::Inconsistent {
                 self.after_superblock(volume, Then::Answer(id));
             } else if is_expected && view.role == Role::Secondary && view.disk > DiskState::Inconsistent {

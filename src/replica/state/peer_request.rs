@@ -14,6 +14,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 use crate::replica::verify::Part;
 use crate::wire::framing::{Features, Stream};
@@ -61,7 +62,7 @@ impl Agreement {
 /// A state change request that awaits the peer's reply.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct PeerRequest {
-    volume: usize,
+    volume: VolumeIndex,
     agreement: Agreement,
 }
 
@@ -72,7 +73,7 @@ fn change(mask: StateWord, value: StateWord) -> StateChange {
 
 impl Resource {
     /// Sends a state change request. Refuses the command if another request is outstanding.
-    fn ask_peer(&mut self, volume: usize, peer: usize, change: StateChange, agreement: Agreement) {
+    fn ask_peer(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange, agreement: Agreement) {
         if self.peers[peer].request.is_some() || self.peers[peer].request_overtaken {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "another state change is being negotiated; try again");
@@ -87,7 +88,13 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn ask_to_promote(&mut self, volume: usize, peer: usize, forced: bool, id: CommandId) {
+    pub(in crate::replica) fn ask_to_promote(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        forced: bool,
+        id: CommandId,
+    ) {
         let mut mask = StateWord::default().with_role(ROLE_MASK);
         let mut value = StateWord::default().with_role(Role::Primary.number());
         if forced {
@@ -97,7 +104,7 @@ impl Resource {
         self.ask_peer(volume, peer, change(mask, value), Agreement::Promote(id));
     }
 
-    pub(in crate::replica) fn ask_to_detach(&mut self, volume: usize, peer: usize, id: CommandId) {
+    pub(in crate::replica) fn ask_to_detach(&mut self, volume: VolumeIndex, peer: PeerIndex, id: CommandId) {
         let mask = StateWord::default().with_disk(DISK_MASK);
         let value = StateWord::default().with_disk(DiskState::Failed.number());
         self.ask_peer(volume, peer, change(mask, value), Agreement::Detach(id));
@@ -105,8 +112,8 @@ impl Resource {
 
     pub(in crate::replica) fn ask_connection(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         conn: ConnectionState,
         agreement: Agreement,
     ) {
@@ -115,7 +122,7 @@ impl Resource {
         self.ask_peer(volume, peer, change(mask, value), agreement);
     }
 
-    pub(in crate::replica) fn ask_to_leave(&mut self, peer: usize, how: Leaving, id: CommandId) {
+    pub(in crate::replica) fn ask_to_leave(&mut self, peer: PeerIndex, how: Leaving, id: CommandId) {
         let outdated = DiskState::Outdated.number();
         let mask = StateWord::default().with_conn(CONN_MASK);
         let value = StateWord::default().with_conn(ConnectionState::Disconnecting.number());
@@ -124,12 +131,12 @@ impl Resource {
             Leaving::OutdatesPeer => (mask.with_pdsk(DISK_MASK), value.with_pdsk(outdated)),
             Leaving::OutdatesUs => (mask.with_disk(DISK_MASK), value.with_disk(outdated)),
         };
-        self.ask_peer(0, peer, change(mask, value), Agreement::Disconnect(id, how));
+        self.ask_peer(VolumeIndex::FIRST, peer, change(mask, value), Agreement::Disconnect(id, how));
     }
 
     /// Treats the start of the peer's resync as agreement to a pending `invalidate`, whose reply is still on the other
     /// stream.
-    pub(in crate::replica) fn overtake_answer(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn overtake_answer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let request = self.peers[peer].request.as_ref();
         if request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::Invalidate(_))) {
             self.on_change_reply(peer, 1);
@@ -139,17 +146,17 @@ impl Resource {
 
     /// True if the peer's disk is UpToDate and will stay so. A peer with a pending `invalidate-remote` may already have
     /// discarded its data.
-    pub(in crate::replica) fn is_good_there(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_good_there(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_asked_to_give_up(volume, peer)
     }
 
-    pub(in crate::replica) fn is_asked_to_give_up(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_asked_to_give_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let request = self.peers[peer].request.as_ref();
         request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_)))
     }
 
     /// Handles the peer's reply to a state change request.
-    pub(in crate::replica) fn on_change_reply(&mut self, peer: usize, code: i32) {
+    pub(in crate::replica) fn on_change_reply(&mut self, peer: PeerIndex, code: i32) {
         if std::mem::take(&mut self.peers[peer].request_overtaken) {
             return;
         }
@@ -242,7 +249,7 @@ impl Resource {
     }
 
     /// Resolves the outstanding state change request after the connection is lost.
-    pub(in crate::replica) fn give_up_peer_request(&mut self, peer: usize) {
+    pub(in crate::replica) fn give_up_peer_request(&mut self, peer: PeerIndex) {
         self.peers[peer].request_overtaken = false;
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].request.take() else { return };
         match agreement {
@@ -267,7 +274,7 @@ impl Resource {
     }
 
     /// Handles the peer's state change request for a volume, and replies.
-    pub(in crate::replica) fn on_change_request(&mut self, volume: usize, peer: usize, change: StateChange) {
+    pub(in crate::replica) fn on_change_request(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) {
         if is_leaving(change) {
             let code = self.agree_to_part(peer, change);
             self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
@@ -281,12 +288,11 @@ impl Resource {
         }
     }
 
-    fn agree(&mut self, volume: usize, peer: usize, change: StateChange) -> i32 {
+    fn agree(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) -> i32 {
         let busy = self.peers[peer].request.is_some() && self.peers[peer].link().is_some_and(|link| link.resolve);
         // A local P_STATE that crossed the peer's reply may have made it forget that it agreed to this node's
         // promotion.
-        let is_contested =
-            change.mask.role() == ROLE_MASK && (0..self.volumes.len()).any(|it| self.is_being_forced(it));
+        let is_contested = change.mask.role() == ROLE_MASK && self.volumes.indices().any(|it| self.is_being_forced(it));
         // The peer may have agreed to the local detach before it requested its own.
         let leaves_no_disk = self.role == Role::Primary
             && self.commands.detaches(volume)
@@ -340,7 +346,7 @@ impl Resource {
     }
 
     /// Starts the full resync or verify that the peer requested and this node has agreed to.
-    fn after_agreeing(&mut self, volume: usize, peer: usize) {
+    fn after_agreeing(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let conn = self.view(volume, peer).conn;
         if matches!(conn, ConnectionState::StartingSyncS | ConnectionState::StartingSyncT) {
             // The rules have just allowed this state, so both disks exist.
@@ -352,7 +358,12 @@ impl Resource {
     }
 
     /// Starts a full resync. Each node sets all its bits, and no bitmaps are exchanged.
-    fn start_full_sync(&mut self, volume: usize, peer: usize, conn: ConnectionState) -> Result<(), StateRefusal> {
+    fn start_full_sync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        conn: ConnectionState,
+    ) -> Result<(), StateRefusal> {
         let view = self.view(volume, peer);
         if let Some(refusal) = refusal_of_full_sync(view, conn) {
             // A disk was lost while the request was pending. The peer has been or will be notified.
@@ -382,7 +393,7 @@ impl Resource {
     }
 
     /// Handles the peer's state change request for the whole connection. Only a disconnect is supported.
-    pub(in crate::replica) fn on_connection_change_request(&mut self, peer: usize, change: StateChange) {
+    pub(in crate::replica) fn on_connection_change_request(&mut self, peer: PeerIndex, change: StateChange) {
         let code = match is_leaving(change) {
             true => self.agree_to_part(peer, change),
             false => StateRefusal::NotSupported.number(),
@@ -393,7 +404,7 @@ impl Resource {
 
     /// The reply code for the peer's disconnect request. A Primary refuses to be outdated. With a fencing policy, it
     /// agrees only if the peer outdates its own disks.
-    fn agree_to_part(&mut self, peer: usize, change: StateChange) -> i32 {
+    fn agree_to_part(&mut self, peer: PeerIndex, change: StateChange) -> i32 {
         let primary = self.role == Role::Primary;
         if primary && outdates(change.mask.pdsk(), change.value.pdsk()) {
             return StateRefusal::NoUpToDateDisk.number();
@@ -411,7 +422,7 @@ impl Resource {
         1
     }
 
-    fn after_agreeing_to_part(&mut self, peer: usize, change: StateChange, code: i32) {
+    fn after_agreeing_to_part(&mut self, peer: PeerIndex, change: StateChange, code: i32) {
         if code < 1 {
             return;
         }
@@ -431,14 +442,14 @@ impl Resource {
 
     /// Outdates all local disks, because the disconnected peer continues alone.
     fn outdate_us(&mut self) {
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             if self.volumes[volume].disk_state > DiskState::Outdated {
                 self.set_disk_state(volume, DiskState::Outdated);
             }
         }
     }
 
-    fn note_leaving(&mut self, peer: usize) {
+    fn note_leaving(&mut self, peer: PeerIndex) {
         if let Some(link) = self.peers[peer].link_mut() {
             link.leaving = true;
         }

@@ -15,6 +15,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 
 /// The progress of the `fence-peer` run for an absent peer during a promotion.
@@ -29,7 +30,7 @@ enum Fence {
 enum Judgement {
     Go,
     /// This peer must be fenced first.
-    Fence(usize),
+    Fence(PeerIndex),
     Refuse(Refusal),
 }
 
@@ -39,9 +40,9 @@ pub(in crate::replica) struct Promotion {
     id: CommandId,
     force: bool,
     /// Per volume: true if `--force` declares its data UpToDate.
-    forced: Vec<bool>,
+    forced: IndexVec<VolumeIndex, bool>,
     /// Per volume: true if its Consistent disk becomes UpToDate because the peer is known not to be in use.
-    raised: Vec<bool>,
+    raised: IndexVec<VolumeIndex, bool>,
     fence: Fence,
     /// True if `--force` treats the peer's disk as Outdated despite the fence handler's result.
     outdates_peer: bool,
@@ -68,7 +69,7 @@ impl Promotion {
     }
 
     /// True if the promotion makes this volume UpToDate, whatever its state is now.
-    fn makes_current(&self, volume: usize) -> bool {
+    fn makes_current(&self, volume: VolumeIndex) -> bool {
         self.forced[volume] || self.raised[volume]
     }
 
@@ -88,7 +89,7 @@ impl Promotion {
 impl Resource {
     pub(in crate::replica) fn begin_promotion(&mut self, id: CommandId, force: bool) {
         if self.role == Role::Primary {
-            if force && !(0..self.volumes.len()).all(|volume| self.reaches_data(volume)) {
+            if force && !self.volumes.indices().all(|volume| self.reaches_data(volume)) {
                 let name = &self.settings.name;
                 let sentence = "this node is Primary without UpToDate data; a disk cannot be forced UpToDate while \
                      applications use the volume";
@@ -108,8 +109,8 @@ impl Resource {
         self.commands.promotion = Some(Promotion {
             id,
             force,
-            forced: vec![false; self.volumes.len()],
-            raised: vec![false; self.volumes.len()],
+            forced: self.volumes.iter().map(|_| false).collect(),
+            raised: self.volumes.iter().map(|_| false).collect(),
             fence: Fence::Unasked,
             outdates_peer: false,
             retried: false,
@@ -124,11 +125,11 @@ impl Resource {
     /// Checks the pending promotion for every volume and peer, then proceeds, fences, waits or refuses.
     fn judge_promotion(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
-        let handshakes = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer));
-        let ends = |peer: usize| {
+        let handshakes = self.peers.indices().any(|peer| self.is_shaking_hands(peer));
+        let ends = |peer: PeerIndex| {
             self.is_drained(peer) || self.may_write_beside(peer) || Mutant::PromoteWithQueuedPeerWrites.active()
         };
-        if handshakes || !(0..self.peers.len()).all(ends) {
+        if handshakes || !self.peers.indices().all(ends) {
             // The lost Primary's last writes must be on disk before any new ones, and the role must not change during a
             // handshake.
             promotion.waiting_for_drain = true;
@@ -139,7 +140,7 @@ impl Resource {
         match self.judge_states(&mut promotion) {
             Judgement::Go => {
                 self.commands.promotion = Some(promotion);
-                self.agree_on_promotion(0);
+                self.agree_on_promotion(VolumeIndex::FIRST);
             }
             Judgement::Fence(peer) => {
                 promotion.fence = Fence::Asked;
@@ -150,7 +151,7 @@ impl Resource {
                 promotion.retried = true;
                 promotion.waiting_for_ping = true;
                 self.commands.promotion = Some(promotion);
-                (0..self.peers.len()).for_each(|peer| self.ping(peer));
+                self.peers.indices().for_each(|peer| self.ping(peer));
             }
             Judgement::Refuse(refusal) => {
                 self.commands.promotion = None;
@@ -165,15 +166,17 @@ impl Resource {
     }
 
     fn judge_states(&mut self, promotion: &mut Promotion) -> Judgement {
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             let owner = self.check_owner_for_promotion(volume, promotion.force);
             if let Err(refusal) = owner.and_then(|()| self.check_contents_for_promotion(volume)) {
                 return Judgement::Refuse(refusal);
             }
             if self.peers.is_empty() && self.volumes[volume].disk_state < DiskState::UpToDate {
-                return Judgement::Refuse(self.explain_promotion(volume, 0, StateRefusal::NoUpToDateDisk));
+                let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
+                let sentence = format!("{}; volume {} is {}", code.text(), state.settings.number, state.disk_state);
+                return Judgement::Refuse(Refusal::state(code, sentence));
             }
-            for peer in 0..self.peers.len() {
+            for peer in self.peers.indices() {
                 while let Some(code) = self.state_against(promotion, volume, peer) {
                     let old = self.view(volume, peer);
                     let is_fenced = old.pdsk <= DiskState::Outdated;
@@ -206,7 +209,7 @@ impl Resource {
     }
 
     /// The state rules' objection to the promotion of one volume, after applying the overrides decided so far.
-    fn state_against(&self, promotion: &Promotion, volume: usize, peer: usize) -> Option<StateRefusal> {
+    fn state_against(&self, promotion: &Promotion, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
         let old = self.view(volume, peer);
         let is_current = promotion.makes_current(volume);
         let disk = if is_current { DiskState::UpToDate } else { old.disk };
@@ -223,7 +226,7 @@ impl Resource {
     }
 
     /// The other Primary has no good disk either. Its applications would read this node's old data.
-    fn refuse_force_beside_primary(&self, volume: usize, peer: usize) -> Refusal {
+    fn refuse_force_beside_primary(&self, volume: VolumeIndex, peer: PeerIndex) -> Refusal {
         let (resource, name) = (&self.settings.name, &self.peers[peer].settings.name);
         let number = self.volumes[volume].settings.number;
         let sentence = format!(
@@ -232,13 +235,11 @@ impl Resource {
         Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(format!("secondary {resource}    (on {name})"))
     }
 
-    fn explain_promotion(&self, volume: usize, peer: usize, code: StateRefusal) -> Refusal {
+    fn explain_promotion(&self, volume: VolumeIndex, peer: PeerIndex, code: StateRefusal) -> Refusal {
         let resource = &self.settings.name;
         let number = self.volumes[volume].settings.number;
         let disk = self.volumes[volume].disk_state;
-        let Some(towards) = self.peers.get(peer) else {
-            return Refusal::state(code, format!("{}; volume {number} is {disk}", code.text()));
-        };
+        let towards = &self.peers[peer];
         let name = &towards.settings.name;
         match code {
             StateRefusal::TwoPrimaries => Refusal::state(code, format!("{}: {name} is Primary", code.text()))
@@ -283,10 +284,10 @@ impl Resource {
     }
 
     /// Asks the peer to agree to the promotion, one volume at a time starting at `from`, then promotes.
-    fn agree_on_promotion(&mut self, from: usize) {
+    fn agree_on_promotion(&mut self, from: VolumeIndex) {
         let Some(promotion) = self.commands.promotion.clone() else { return };
-        for volume in from..self.volumes.len() {
-            let asked = (0..self.peers.len()).find(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
+        for volume in self.volumes.indices().skip(from.0) {
+            let asked = self.peers.indices().find(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
             if let Some(peer) = asked {
                 return self.ask_to_promote(volume, peer, promotion.forced[volume], promotion.id);
             }
@@ -294,9 +295,9 @@ impl Resource {
         self.promote();
     }
 
-    pub(in crate::replica) fn promotion_agreed(&mut self, volume: usize, id: CommandId) {
+    pub(in crate::replica) fn promotion_agreed(&mut self, volume: VolumeIndex, id: CommandId) {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id == id) {
-            return self.agree_on_promotion(volume + 1);
+            return self.agree_on_promotion(VolumeIndex(volume.0 + 1));
         }
         // The promotion was cancelled meanwhile, but the peer now considers this node Primary.
         self.tell_role();
@@ -304,8 +305,8 @@ impl Resource {
 
     /// Resends the state of all volumes, because the peer may have agreed to a promotion that does not happen.
     fn tell_role(&mut self) {
-        for volume in 0..self.volumes.len() {
-            for peer in 0..self.peers.len() {
+        for volume in self.volumes.indices() {
+            for peer in self.peers.indices() {
                 if self.view(volume, peer).conn >= ConnectionState::Connected {
                     self.send_state(volume, peer);
                 }
@@ -353,7 +354,7 @@ impl Resource {
         let drain = waits.is_some_and(|promotion| promotion.waiting_for_drain);
         let ping = waits.is_some_and(|promotion| promotion.waiting_for_ping)
             && self.peers.iter().all(|peer| peer.link().is_none());
-        if self.role == Role::Primary && (0..self.volumes.len()).all(|volume| !self.role_is_pending(volume)) {
+        if self.role == Role::Primary && self.volumes.indices().all(|volume| !self.role_is_pending(volume)) {
             return self.promotion_is_done();
         }
         if std::mem::take(&mut self.commands.rejudge_promotion) || drain || ping || fenced {
@@ -371,7 +372,7 @@ impl Resource {
     fn promote(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
         if let Some(volume) =
-            (0..self.volumes.len()).find(|volume| !promotion.makes_current(*volume) && !self.reaches_data(*volume))
+            self.volumes.indices().find(|volume| !promotion.makes_current(*volume) && !self.reaches_data(*volume))
         {
             // The disk was lost while the peer's agreement was pending.
             let disk = self.volumes[volume].disk_state;
@@ -379,15 +380,16 @@ impl Resource {
             let sentence = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
             return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, sentence));
         }
-        let is_rival = |peer: &usize| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
-        if let Some(peer) = (0..self.peers.len()).find(is_rival) {
+        let is_rival = |peer: &PeerIndex| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
+        if let Some(peer) = self.peers.indices().find(is_rival) {
             // A local P_STATE made the peer forget its agreement, and this node agreed to the peer's promotion before
             // the reply arrived.
-            return self.fail_promotion(self.explain_promotion(0, peer, StateRefusal::TwoPrimaries));
+            return self.fail_promotion(self.explain_promotion(VolumeIndex::FIRST, peer, StateRefusal::TwoPrimaries));
         }
-        let needs_peer =
-            |volume: usize| !promotion.makes_current(volume) && self.volumes[volume].disk_state != DiskState::UpToDate;
-        if (0..self.volumes.len()).any(needs_peer) && (0..self.peers.len()).any(|peer| self.waits_for_added(peer)) {
+        let needs_peer = |volume: VolumeIndex| {
+            !promotion.makes_current(volume) && self.volumes[volume].disk_state != DiskState::UpToDate
+        };
+        if self.volumes.indices().any(needs_peer) && self.peers.indices().any(|peer| self.waits_for_added(peer)) {
             // The new role would end the connection to the only good copy.
             let sentence = "a volume is growing, and the data is on the peer; try again";
             return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
@@ -395,8 +397,8 @@ impl Resource {
         // A handshake may have made the disk UpToDate meanwhile. A new generation that the peer lacks would then
         // separate equal replicas.
         let is_forced =
-            |volume: &usize| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;
-        let forced: Vec<usize> = (0..self.volumes.len()).filter(is_forced).collect();
+            |volume: &VolumeIndex| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;
+        let forced: Vec<VolumeIndex> = self.volumes.indices().filter(is_forced).collect();
         if forced.iter().any(|volume| self.is_to_be_target(*volume)) {
             let sentence =
                 "the peer's disk was attached in the meantime, and this disk is being resynced from it; try again";
@@ -408,27 +410,27 @@ impl Resource {
         promotion.superblocks_left = forced.len();
         self.commands.promotion = Some(promotion);
         for volume in forced {
-            for peer in 0..self.peers.len() {
+            for peer in self.peers.indices() {
                 self.begin_generation(volume, peer);
             }
             self.volumes[volume].after_superblock(Then::Forced);
         }
     }
 
-    fn is_to_be_target(&self, volume: usize) -> bool {
-        let mut views = (0..self.peers.len()).map(|peer| self.view(volume, peer));
+    fn is_to_be_target(&self, volume: VolumeIndex) -> bool {
+        let mut views = self.peers.indices().map(|peer| self.view(volume, peer));
         views.any(|view| view.conn > ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
     }
 
     /// True if the local disk or a connected peer's disk is UpToDate.
-    pub(in crate::replica) fn reaches_data(&self, volume: usize) -> bool {
-        let remote = (0..self.peers.len()).map(|peer| self.view(volume, peer));
+    pub(in crate::replica) fn reaches_data(&self, volume: VolumeIndex) -> bool {
+        let remote = self.peers.indices().map(|peer| self.view(volume, peer));
         self.volumes[volume].disk_state == DiskState::UpToDate
             || remote.into_iter().any(|it| it.conn >= ConnectionState::Connected && it.pdsk == DiskState::UpToDate)
     }
 
     /// Continues once a forced generation is durable. The peer must receive it before the new role.
-    pub(in crate::replica) fn forced_generation_is_durable(&mut self, volume: usize) {
+    pub(in crate::replica) fn forced_generation_is_durable(&mut self, volume: VolumeIndex) {
         self.tell_generation(volume);
         let Some(promotion) = self.commands.promotion.as_mut() else { return };
         promotion.superblocks_left -= 1;
@@ -438,15 +440,15 @@ impl Resource {
     }
 
     /// True if a forced promotion is about to make this volume UpToDate.
-    pub(in crate::replica) fn is_being_forced(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn is_being_forced(&self, volume: VolumeIndex) -> bool {
         let promotion = self.commands.promotion.as_ref();
         self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
     }
 
     fn take_role(&mut self) {
         let Some(promotion) = self.commands.promotion.clone() else { return };
-        for volume in 0..self.volumes.len() {
-            for peer in 0..self.peers.len() {
+        for volume in self.volumes.indices() {
+            for peer in self.peers.indices() {
                 let view = self.view(volume, peer);
                 let forced = promotion.forced[volume] && view.disk >= DiskState::Inconsistent;
                 // A disconnected node's Consistent disk becomes UpToDate through the promotion.
@@ -462,21 +464,21 @@ impl Resource {
         // From now on, applications may write beyond the size that the shrink requested.
         self.volumes.iter_mut().for_each(|volume| volume.unanswered_shrink = None);
         self.commands.promotion = Some(promotion);
-        for volume in (0..self.volumes.len()).filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
+        for volume in self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
             self.take_role_on_disk(volume);
         }
         if self.door.is_frozen() {
             // The peer was lost while the promotion was being prepared.
-            (0..self.peers.len()).for_each(|peer| self.fence_lost_peer(peer));
+            self.peers.indices().for_each(|peer| self.fence_lost_peer(peer));
         }
-        (0..self.peers.len()).for_each(|peer| self.stop_waiting_for_added(peer));
+        self.peers.indices().for_each(|peer| self.stop_waiting_for_added(peer));
     }
 
-    fn take_role_on_disk(&mut self, volume: usize) {
+    fn take_role_on_disk(&mut self, volume: VolumeIndex) {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             generation::become_primary(&mut disk.superblock.generations);
         }
-        for peer in 0..self.peers.len() {
+        for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
                 self.part_from_reader(volume, peer);
@@ -494,23 +496,23 @@ impl Resource {
     }
 
     /// True if no request may start, because the Primary role is not durable yet or a demotion is pending.
-    pub(in crate::replica) fn promotion_is_pending(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn promotion_is_pending(&self, volume: VolumeIndex) -> bool {
         self.role_is_pending(volume) || self.commands.demotion.is_some()
     }
 
-    fn role_is_pending(&self, volume: usize) -> bool {
+    fn role_is_pending(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let durable = |version| state.disk.as_ref().is_none_or(|disk| disk.writer.is_durable(version));
         state.has_disk() && state.promotion_gate.is_some_and(|version| !durable(version))
     }
 
-    pub(in crate::replica) fn promoted_on_disk(&mut self, volume: usize) {
+    pub(in crate::replica) fn promoted_on_disk(&mut self, volume: VolumeIndex) {
         self.volumes[volume].promotion_gate = None;
         self.settle_blocked(volume);
     }
 
     /// Fails a forced promotion whose disk was lost while its generation was being written.
-    pub(in crate::replica) fn promotion_lost_disk(&mut self, volume: usize) {
+    pub(in crate::replica) fn promotion_lost_disk(&mut self, volume: VolumeIndex) {
         self.volumes[volume].promotion_gate = None;
         let waits = self.commands.promotion.as_ref();
         if self.role == Role::Primary || !waits.is_some_and(|promotion| promotion.forced[volume]) {
@@ -555,15 +557,15 @@ impl Resource {
         }
         let Some(id) = self.commands.demotion else { return };
         // The clients left without a flush that would have waited for these writes.
-        (0..self.volumes.len()).for_each(|volume| self.give_up_owed(volume));
+        self.volumes.indices().for_each(|volume| self.give_up_owed(volume));
         // The role must not change during a handshake.
-        let busy = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer))
+        let busy = self.peers.indices().any(|peer| self.is_shaking_hands(peer))
             || self.awaits_manager()
-            || (0..self.volumes.len()).any(|volume| !self.is_quiet(volume))
+            || self.volumes.indices().any(|volume| !self.is_quiet(volume))
             || self.peers.iter().any(|peer| peer.log.len() > 0)
             || !self.writes.is_empty();
         if busy {
-            (0..self.peers.len()).for_each(|peer| self.close_epoch(peer));
+            self.peers.indices().for_each(|peer| self.close_epoch(peer));
             return;
         }
         self.commands.demotion = None;
@@ -578,7 +580,7 @@ impl Resource {
 
     fn demote(&mut self, id: CommandId) {
         self.thaw_for_demotion();
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             if self.door.is_over() {
                 // Writes that waited for the log or for each other have since reached only this disk.
                 self.mark_unanswered(volume);
@@ -587,8 +589,8 @@ impl Resource {
                 generation::become_secondary(&mut disk.superblock.generations);
             }
         }
-        for volume in 0..self.volumes.len() {
-            for peer in 0..self.peers.len() {
+        for volume in self.volumes.indices() {
+            for peer in self.peers.indices() {
                 let view = self.view(volume, peer);
                 self.change_fact(volume, peer, View { role: Role::Secondary, susp_nod: false, ..view });
             }
@@ -600,7 +602,8 @@ impl Resource {
         self.volumes.iter_mut().for_each(|volume| volume.is_missing_writes = false);
         self.tell_role_of_further_volumes();
         self.log(LogLevel::Info, "this node is Secondary");
-        let disks: Vec<usize> = (0..self.volumes.len()).filter(|volume| self.volumes[*volume].has_disk()).collect();
+        let disks: Vec<VolumeIndex> =
+            self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect();
         if disks.is_empty() {
             return self.answer(id, Ok(()));
         }
@@ -613,7 +616,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn demoted_pages(&mut self, volume: usize) {
+    pub(in crate::replica) fn demoted_pages(&mut self, volume: VolumeIndex) {
         self.after_superblock(volume, Then::Demoted);
     }
 

@@ -29,6 +29,7 @@ use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
@@ -86,7 +87,7 @@ fn decode(uuids: &Uuids) -> LastDisk {
 /// Keeping the records.
 impl Resource {
     /// Whether both ends of this connection send and use the records.
-    pub(in crate::replica) fn exchanges_last_disk(&self, peer: usize) -> bool {
+    pub(in crate::replica) fn exchanges_last_disk(&self, peer: PeerIndex) -> bool {
         self.tracks_last_disks() && self.has_feature(peer, Features::LAST_DISK)
     }
 
@@ -94,17 +95,17 @@ impl Resource {
         !self.door.is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
     }
 
-    fn own_identifiers(&self, volume: usize) -> Option<Tuple> {
-        let own = self.tracks_last_disks().then(|| self.own_tuple(volume, 0)).flatten()?;
+    fn own_identifiers(&self, volume: VolumeIndex) -> Option<Tuple> {
+        let own = self.own_tuple(volume, self.sole_peer().filter(|_| self.tracks_last_disks())?)?;
         Some(identifiers(own.current, own.bitmap, own.history))
     }
 
     /// Called when an attach has read the superblock. What it found counts even if the attach fails later.
-    pub(in crate::replica) fn record_disk_found(&mut self, volume: usize) {
+    pub(in crate::replica) fn record_disk_found(&mut self, volume: VolumeIndex) {
         self.undo_unused_generation(volume);
         let Some(found) = self.own_identifiers(volume) else { return };
         let is_consistent =
-            self.superblock(volume).is_some_and(|superblock| superblock.flags.contains(DeviceFlags::CONSISTENT));
+            self.superblock(volume.0).is_some_and(|superblock| superblock.flags.contains(DeviceFlags::CONSISTENT));
         let records = &mut self.volumes[volume].records;
         let is_newer = records.peer.is_some_and(|peer| generation::is_older(&peer, &found));
         if is_consistent && (records.own != LastDisk::NothingNewer || is_newer) {
@@ -113,7 +114,7 @@ impl Resource {
     }
 
     /// Records the disk that is or was in `state`, unless its generation is not durable yet.
-    pub(in crate::replica) fn record_own_disk(&mut self, volume: usize, state: DiskState) {
+    pub(in crate::replica) fn record_own_disk(&mut self, volume: VolumeIndex, state: DiskState) {
         let Some(own) = self.own_identifiers(volume).filter(|_| !self.is_gated(volume)) else { return };
         match state {
             DiskState::Inconsistent => self.volumes[volume].records.own = LastDisk::NothingNewer,
@@ -123,7 +124,13 @@ impl Resource {
     }
 
     /// Called for every change of state, before the peer is notified of it.
-    pub(in crate::replica) fn record_state_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
+    pub(in crate::replica) fn record_state_change(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        old: View,
+        new: View,
+    ) {
         let uses_peer = new.conn >= ConnectionState::Connected && new.pdsk == DiskState::UpToDate;
         let records = &mut self.volumes[volume].records;
         records.has_used_peer = new.role == Role::Primary && (records.has_used_peer || uses_peer);
@@ -134,7 +141,7 @@ impl Resource {
     }
 
     /// The peer has sent the generations of its attached disk.
-    pub(in crate::replica) fn record_peer_disk(&mut self, volume: usize, peer: usize, uuids: &Uuids) {
+    pub(in crate::replica) fn record_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
         self.peers[peer].volumes[volume].detached_disk = LastDisk::Unknown;
         let link = self.peers[peer].link();
         if link.and_then(|link| link.peer_protocol.as_ref()).is_some_and(|protocol| protocol.dry_run) {
@@ -150,7 +157,7 @@ impl Resource {
     }
 
     /// The peer has sent the record of its detached disk.
-    pub(in crate::replica) fn on_last_disk(&mut self, volume: usize, peer: usize, uuids: &Uuids) {
+    pub(in crate::replica) fn on_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
         let record = decode(uuids);
         self.peers[peer].volumes[volume].detached_disk = record;
         let records = &mut self.volumes[volume].records;
@@ -165,13 +172,13 @@ impl Resource {
     }
 
     /// Sends the record of this node's disk if that is not attached. A state packet follows.
-    pub(in crate::replica) fn send_last_disk(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_last_disk(peer) {
             self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.own_record(volume))));
         }
     }
 
-    fn own_record(&self, volume: usize) -> LastDisk {
+    fn own_record(&self, volume: VolumeIndex) -> LastDisk {
         match self.volumes[volume].records.own {
             LastDisk::Unknown if self.is_client(volume) => LastDisk::NothingNewer,
             record => record,
@@ -180,7 +187,7 @@ impl Resource {
 
     /// The peer calls its disk UpToDate although it has received this node's record: the disk was found current, or an operator
     /// has promoted it. From then on this node's detached disk has nothing that counts.
-    pub(in crate::replica) fn accept_peer_data(&mut self, volume: usize, peer: usize, word: StateWord) {
+    pub(in crate::replica) fn accept_peer_data(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
         let view = self.view(volume, peer);
         let has_record =
             word.conn() >= ConnectionState::Connected.number() && word.pdsk() <= DiskState::Failed.number();
@@ -194,7 +201,7 @@ impl Resource {
 /// Using the records.
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
-    pub(in crate::replica) fn is_known_stale(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
         let Some((own, peer)) = self.own_identifiers(volume).zip(self.volumes[volume].records.peer) else {
             return false;
         };
@@ -206,7 +213,7 @@ impl Resource {
     /// Outdates the disks of a disconnected Secondary that are known to be stale.
     pub(in crate::replica) fn outdate_stale_disks(&mut self) {
         let is_alone = self.peers.iter().all(|peer| peer.link().is_none());
-        for volume in 0..self.volumes.len() {
+        for volume in self.volumes.indices() {
             let is_trusted = self.volumes[volume].disk_state > DiskState::Outdated;
             if is_alone && is_trusted && self.role == Role::Secondary && self.is_known_stale(volume) {
                 self.log_stale_disk(volume);
@@ -215,13 +222,14 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn log_stale_disk(&mut self, volume: usize) {
-        let (number, name) = (self.volumes[volume].settings.number, &self.peers[0].settings.name);
+    pub(in crate::replica) fn log_stale_disk(&mut self, volume: VolumeIndex) {
+        let Some(peer) = self.peers.sole_peer() else { return };
+        let (number, name) = (self.volumes[volume].settings.number, &peer.settings.name);
         self.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
     }
 
     /// Whether the peer's record proves that its detached disk has nothing that this node's disk lacks.
-    pub(in crate::replica) fn is_proven_current(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let record = self.peers[peer].volumes[volume].detached_disk;
         let is_current = |own: Tuple| generation::freshness(&own, record) == Freshness::Current;
         matches!(record, LastDisk::Exact(_))
@@ -229,22 +237,24 @@ impl Resource {
             && self.own_identifiers(volume).is_some_and(is_current)
     }
 
-    pub(in crate::replica) fn is_connected_with_records(&self, volume: usize) -> bool {
-        let is_connected = |peer: usize| self.view(volume, peer).conn >= ConnectionState::Connected;
-        (0..self.peers.len()).any(|peer| is_connected(peer) && self.exchanges_last_disk(peer))
+    pub(in crate::replica) fn is_connected_with_records(&self, volume: VolumeIndex) -> bool {
+        let is_connected = |peer: PeerIndex| self.view(volume, peer).conn >= ConnectionState::Connected;
+        self.peers.indices().any(|peer| is_connected(peer) && self.exchanges_last_disk(peer))
     }
 
     /// Whether a Primary may attach a disk that might lack writes, because the peer's disk is not UpToDate either and a handshake
     /// can find the newer one. Without this, each disk would wait for the other.
-    pub(in crate::replica) fn may_compare_with_stale_peer(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
         let exposed = self.volumes[volume].exposed;
         self.is_connected_with_records(volume)
-            && matches!(self.view(volume, 0).pdsk, DiskState::Outdated | DiskState::Consistent)
+            && self
+                .sole_peer()
+                .is_some_and(|peer| matches!(self.view(volume, peer).pdsk, DiskState::Outdated | DiskState::Consistent))
             && self.own_identifiers(volume).is_some_and(|own| own.current.same_as(exposed))
     }
 
     /// A Primary serves again from a disk that failed while the peer's seemed good. That disk may have lost unflushed writes.
-    pub(in crate::replica) fn report_lost_cache(&mut self, volume: usize) {
+    pub(in crate::replica) fn report_lost_cache(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         if self.role == Role::Primary && state.left_behind && state.writes_flushed < state.writes_cached {
             state.writes_flushed = state.writes_cached;
@@ -256,8 +266,8 @@ impl Resource {
     /// `arrives` is true when the disk or the connection is new. `None`: the disk is stale and this node is Primary.
     pub(in crate::replica) fn state_beside_diskless_peer(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         disk: DiskState,
         arrives: bool,
     ) -> Option<DiskState> {
@@ -288,8 +298,8 @@ impl Resource {
     /// use this node's record. Where the record decides nothing, the peer's next state packet does.
     pub(in crate::replica) fn state_of_arriving_disk(
         &self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         role: Role,
         disk: DiskState,
     ) -> DiskState {
@@ -308,7 +318,7 @@ impl Resource {
     }
 
     /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
-    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: usize) -> Refusal {
+    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
         let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
         let sentence = format!("{}: this disk is {}, and this node is Primary", code.text(), state.remembered);
         let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
@@ -317,12 +327,13 @@ impl Resource {
 
     /// Whether this node has begun a generation without a peer that it still sees as UpToDate. That peer has refused a write, and
     /// its state packet has not arrived yet.
-    pub(in crate::replica) fn has_left_peer_behind(&self, volume: usize) -> bool {
-        self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none()) && self.is_good_there(volume, 0)
+    pub(in crate::replica) fn has_left_peer_behind(&self, volume: VolumeIndex) -> bool {
+        self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none())
+            && self.sole_peer().is_some_and(|peer| self.is_good_there(volume, peer))
     }
 
     /// A Primary with a stale disk has met the node whose detached disk is newer. Its data cannot be replaced while it is Primary.
-    pub(in crate::replica) fn refuse_as_stale_primary(&mut self, peer: usize) {
+    pub(in crate::replica) fn refuse_as_stale_primary(&mut self, peer: PeerIndex) {
         self.stand_alone(peer, &RefuseReason::PrimaryWouldBecomeTarget.to_string());
     }
 }
@@ -331,7 +342,7 @@ impl Resource {
 impl Resource {
     /// Returns the identifier for the generation that begins now, from `random`. A Secondary that continues for a Primary without
     /// a disk makes it a continuation, so that the Primary recognises it even if the connection ends before it is sent.
-    pub(in crate::replica) fn name_generation(&mut self, volume: usize, peer: usize, random: u64) -> u64 {
+    pub(in crate::replica) fn name_generation(&mut self, volume: VolumeIndex, peer: PeerIndex, random: u64) -> u64 {
         let Some(own) = self.own_identifiers(volume) else { return random };
         let is_ordinary = !self.is_being_forced(volume)
             && !own.current.is_just_created()
@@ -350,7 +361,7 @@ impl Resource {
     }
 
     /// Whether the current generation is a continuation. A promotion must rename it, since other writes follow.
-    pub(in crate::replica) fn has_continuation(&self, volume: usize) -> bool {
+    pub(in crate::replica) fn has_continuation(&self, volume: VolumeIndex) -> bool {
         self.own_identifiers(volume).filter(|own| !own.bitmap.is_none()).is_some_and(|own| {
             [own.bitmap, own.history[0]].into_iter().any(|parent| generation::is_continuation_of(own.current, parent))
         })
@@ -359,8 +370,8 @@ impl Resource {
     /// Whether the peer's `generation` holds the data that this Primary's applications know, plus only their own writes.
     pub(in crate::replica) fn continues_exposed_data(
         &self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         generation: GenerationId,
     ) -> bool {
         let state = &self.volumes[volume];
@@ -372,7 +383,7 @@ impl Resource {
     }
 
     /// A Primary's disk is gone. If no write was acknowledged under its generation, applications know only the parent generation.
-    fn fall_back_to_parent_generation(&mut self, volume: usize, peer: usize, old: View) {
+    fn fall_back_to_parent_generation(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View) {
         let unused = self.volumes[volume].records.unused.take();
         let Some((unused, own)) = unused.zip(self.own_identifiers(volume)) else { return };
         let is_unwritten =
@@ -390,9 +401,10 @@ impl Resource {
     }
 
     /// The peer may have continued from the parent generation since. A disk that kept the unused one would look like a split brain.
-    fn undo_unused_generation(&mut self, volume: usize) {
+    fn undo_unused_generation(&mut self, volume: VolumeIndex) {
         let Some(unused) = self.volumes[volume].records.unused else { return };
-        let index = self.generation_index(volume, 0);
+        let Some(peer) = self.sole_peer() else { return };
+        let index = self.generation_index(volume, peer);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let generations = &mut disk.superblock.generations;
         if unused.id.same_as(generations.current) && unused.parent.same_as(generations.bitmap[index]) {

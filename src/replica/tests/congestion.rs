@@ -2,6 +2,7 @@
 //! handled.
 
 use super::*;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::{Congestion, OnCongestion};
 use crate::wire::framing::Features;
 use crate::wire::packet::{BarrierId, Data, DataFlags, ReplicationProtocol};
@@ -103,7 +104,7 @@ fn ahead_source_announces_blocks_marked_for_other_reasons() {
     let mut scene = Scene::begin_with(settings);
     scene.shake_hands(&EQUAL);
     scene.promote();
-    scene.machine.set_bits(0, 0, SectorRange { start: BlockIndex(9).sector(), sectors: 8 });
+    scene.machine.set_bits(VolumeIndex(0), PeerIndex(0), SectorRange { start: BlockIndex(9).sector(), sectors: 8 });
     [1, 2].into_iter().for_each(|block| _ = scene.write(block, 1));
     scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
     scene.read(5, 1);
@@ -271,7 +272,7 @@ fn sync_uuid_overtaken_by_ahead_admits_writes_but_starts_no_resync() {
 fn targeted_by_a_kernel(settings: Settings, blocks: &[u64]) -> Scene {
     let mut scene = Scene::begin_with(settings);
     scene.become_target(blocks);
-    scene.machine.peers[0].link_mut().expect("it is up").features = Features(0xf);
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").features = Features(0xf);
     scene.say(Stream::Data, &Packet::SyncUuid(NAME));
     scene
 }

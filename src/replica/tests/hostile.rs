@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::replica::connection::{ANSWERS_BYTES_MAX, FLOOD_BYTES, FLOOD_PACKETS};
+use crate::replica::index::PeerIndex;
 use crate::wire::auth::{HmacAlgorithm, hmac};
 
 const SECRET: &[u8] = b"sesame";
@@ -168,7 +169,7 @@ fn source_that_floods_without_a_sync_uuid_is_disconnected() {
         scene.become_target(&[0]);
         scene.receive_write(3);
         assert_eq!(flood(&mut scene, &packet, batch, most), most);
-        assert!(scene.state().conn < ConnectionState::Connected && scene.machine.is_drained(0));
+        assert!(scene.state().conn < ConnectionState::Connected && scene.machine.is_drained(PeerIndex(0)));
         assert_eq!([0, 3].map(|block| scene.block_on_disk(block)), [0; 2]);
     }
 }

@@ -54,6 +54,7 @@ use crate::model::member::{Charter, Incarnation, Introduction};
 use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::bitmap_rle::BitSource;
 use crate::wire::bitmap_transfer::{BitmapSender, WordSource};
 use crate::wire::framing::{Features, PacketReader, Stream};
@@ -665,7 +666,7 @@ impl Scene {
     }
 
     fn state(&self) -> View {
-        self.machine.view(0, 0)
+        self.machine.view(VolumeIndex(0), PeerIndex(0))
     }
 
     fn generations(&self) -> GenerationSet {

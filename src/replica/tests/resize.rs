@@ -6,6 +6,7 @@ use crate::control::refusal::StateRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::superblock::UnverifiedSuperblock;
 use crate::replica::admin::refusal::Code;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 
 const GROWN: usize = 12 << 20;
 /// A resync UUID.
@@ -217,7 +218,7 @@ fn target_of_added_space_reconnects_if_its_source_is_demoted() {
 fn target_of_added_space_reconnects_if_it_is_promoted() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[0].link_mut().expect("connected").resolve = false;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").resolve = false;
     scene.command(Command::Primary { force: false });
     scene.grow_disk(GROWN);
     scene.say_sizes(new_size(), 0, 0, 0);
@@ -230,9 +231,9 @@ fn target_of_added_space_reconnects_if_it_is_promoted() {
 fn target_of_added_space_is_not_promoted_on_the_peers_data() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[0].link_mut().expect("connected").resolve = false;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").resolve = false;
     let id = scene.command(Command::Primary { force: false });
-    scene.machine.set_disk_state(0, DiskState::Inconsistent);
+    scene.machine.set_disk_state(VolumeIndex(0), DiskState::Inconsistent);
     scene.grow_disk(GROWN);
     scene.say_sizes(new_size(), 0, 0, 0);
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
@@ -249,7 +250,7 @@ fn writes_of_a_source_that_lost_its_disk_wait_for_primary_ind() {
     scene.say(Stream::Data, &Packet::State(word.with_disk(DiskState::UpToDate.number())));
     scene.grow_disk(GROWN);
     scene.say_sizes(new_size(), 0, 0, 0);
-    scene.machine.hold_peer_writes(0, 0);
+    scene.machine.hold_peer_writes(VolumeIndex(0), PeerIndex(0));
     scene.holds_back = is_superblock;
     scene.say(Stream::Data, &Packet::State(word.with_disk(DiskState::Failed.number())));
     scene.say(Stream::Data, &their_write(5));

@@ -1,6 +1,7 @@
 //! Tests of resyncs that finish, abort and restart, with packets in awkward orders.
 
 use super::*;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::auth::DigestAlgorithm;
 use crate::wire::packet::{BlockRequest, ReadReply};
 
@@ -124,7 +125,7 @@ fn adjusted_resync_rate_is_sent_to_the_peer_and_applied_at_once() {
     assert_eq!(scene.heard(parameters_of).resync_rate, 20_000);
     scene.say(Stream::Data, &Packet::SyncParam(told(1280)));
     scene.say(Stream::Data, &Packet::SyncUuid(NAME));
-    assert_eq!(scene.machine.resync_settings(0, 0).rate_kib, 1280, "the peer told last");
+    assert_eq!(scene.machine.resync_settings(VolumeIndex(0), PeerIndex(0)).rate_kib, 1280, "the peer told last");
     assert_eq!(scene.heard_all(asked_of).len(), 1, "a tenth of a second's worth");
 
     assert_eq!(adjust(&mut scene, 20_000), Vec::<u32>::new(), "nothing has changed");

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::replica::Grant;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 
 const LEASE: Duration = Duration::from_secs(2);
@@ -423,7 +424,7 @@ fn secondary_is_no_source_for_an_in_sync_peer() {
     use Precedence::{Generations, NextHolder, Own, Theirs};
     for precedence in [Generations, Own, Theirs, NextHolder] {
         let mut scene = Scene::begin_with(managed());
-        scene.machine.begin_generation(0, 0);
+        scene.machine.begin_generation(VolumeIndex(0), PeerIndex(0));
         scene.greet(&EQUAL);
         scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(None, 1) }]));
         scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
@@ -436,7 +437,7 @@ fn secondary_is_no_source_for_an_in_sync_disk_that_skips_negotiating() {
     let mut scene = Scene::begin_with(managed());
     scene.open_streams(&EQUAL);
     scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
-    scene.machine.begin_generation(0, 0);
+    scene.machine.begin_generation(VolumeIndex(0), PeerIndex(0));
     scene.event(Event::Acquainted(vec![Expectation { precedence: Precedence::Theirs, ..acquaintance(None, 1) }]));
     assert_eq!(scene.state().conn, ConnectionState::Connected);
     scene.say_uuids(&EQUAL);
@@ -509,7 +510,7 @@ fn a_write_that_reaches_the_disk_after_the_tenure_is_compared_later() {
     scene.command(Command::Abdicate);
     scene.let_go();
     assert_eq!((replied(&scene, write), scene.bits()), (Some(false), vec![3]));
-    assert!(scene.machine.own_tuple(0, 0).is_some_and(|own| own.crashed_primary));
+    assert!(scene.machine.own_tuple(VolumeIndex(0), PeerIndex(0)).is_some_and(|own| own.crashed_primary));
 }
 
 #[test]
@@ -524,7 +525,7 @@ fn peer_is_no_resync_target_while_leaving_the_in_sync_set() {
 #[test]
 fn managed_disk_is_detached_on_a_write_error_despite_pass_on() {
     let mut scene = primary();
-    scene.machine.volumes[0].settings.on_io_error = crate::replica::settings::OnIoError::PassOn;
+    scene.machine.volumes[VolumeIndex(0)].settings.on_io_error = crate::replica::settings::OnIoError::PassOn;
     scene.holds_back = is_data_write;
     scene.write(3, 1);
     scene.fail_held();
@@ -545,7 +546,7 @@ fn read_completed_by_a_failed_disk_is_retried_on_the_peer() {
     let mut scene = primary();
     scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
     let read = scene.read(3, 1);
-    scene.machine.fail_disk(0);
+    scene.machine.fail_disk(VolumeIndex(0));
     scene.let_go();
     assert_eq!(replied(&scene, read), None);
     assert!(scene.said.iter().any(|packet| matches!(packet, Packet::DataRequest(_))));
@@ -581,11 +582,16 @@ fn secondarys_interim_generation_yields_unless_only_it_is_in_sync() {
     for (precedence, yields) in [(Precedence::Generations, true), (Precedence::Own, false)] {
         let mut scene = Scene::begin_with(managed());
         scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(None, 0) }]));
-        scene.machine.begin_generation(0, 0);
-        assert_eq!(scene.machine.own_tuple(0, 0).map(|own| own.discard_my_data), Some(yields));
-        let generations = &mut scene.machine.volumes[0].disk.as_mut().expect("attached").superblock.generations;
+        scene.machine.begin_generation(VolumeIndex(0), PeerIndex(0));
+        assert_eq!(scene.machine.own_tuple(VolumeIndex(0), PeerIndex(0)).map(|own| own.discard_my_data), Some(yields));
+        let generations =
+            &mut scene.machine.volumes[VolumeIndex(0)].disk.as_mut().expect("attached").superblock.generations;
         crate::generation::resync_started_source(generations, 0, COMMON, crate::generation::HistoryRules::V08);
-        assert_eq!(scene.machine.own_tuple(0, 0).map(|own| own.discard_my_data), Some(yields), "with a resync's id");
+        assert_eq!(
+            scene.machine.own_tuple(VolumeIndex(0), PeerIndex(0)).map(|own| own.discard_my_data),
+            Some(yields),
+            "with a resync's id"
+        );
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of two Primaries that write the same sectors, from the deciding node's side and from the other.
 
 use super::*;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::OnIoError;
 use crate::wire::packet::{DataFlags, Trim};
 
@@ -37,7 +38,7 @@ fn settings_for_two() -> Settings {
 fn two_primaries(flag: bool) -> Scene {
     let mut scene = Scene::begin_with(settings_for_two());
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[0].link_mut().expect("it is up").resolve = flag;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").resolve = flag;
     scene.promote();
     promote_theirs(&mut scene);
     assert_eq!(scene.heard(reply_of), 1, "a second Primary is allowed");
@@ -81,10 +82,10 @@ fn a_second_primary_is_refused_where_it_is_not_allowed_everywhere() {
     ] {
         let mut scene = Scene::begin_with(settings_for_two());
         scene.shake_hands(&EQUAL);
-        scene.machine.peers[0].settings.allow_two_primaries = allow;
-        scene.machine.peers[0].settings.protocol = protocol;
-        scene.machine.peers[0].link_mut().expect("it is up").version = version;
-        assert!(!scene.machine.rules(0).allow_two_primaries, "{allow} {protocol:?} {version}");
+        scene.machine.peers[PeerIndex(0)].settings.allow_two_primaries = allow;
+        scene.machine.peers[PeerIndex(0)].settings.protocol = protocol;
+        scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").version = version;
+        assert!(!scene.machine.rules(VolumeIndex(0)).allow_two_primaries, "{allow} {protocol:?} {version}");
     }
 }
 
@@ -144,9 +145,9 @@ fn a_loss_while_the_covering_write_is_flushed_leaves_nothing_behind() {
     scene.write(5, 1);
     scene.say(Stream::Data, &theirs(1, 77, block(5), 4096));
     scene.event(Event::Closed { socket: scene.link[0], reason: "cut".into() });
-    assert!(!scene.machine.is_drained(0));
+    assert!(!scene.machine.is_drained(PeerIndex(0)));
     scene.let_go();
-    assert!(scene.machine.is_drained(0) && scene.heard_all(word_of).is_empty());
+    assert!(scene.machine.is_drained(PeerIndex(0)) && scene.heard_all(word_of).is_empty());
 }
 
 #[test]
@@ -286,7 +287,7 @@ fn a_loss_before_the_verdict_leaves_nothing_behind() {
     scene.let_go();
     assert_eq!((scene.replies.get(&id), scene.block_on_disk(5)), (Some(&true), id as u8));
     assert_eq!(scene.bits(), [5]);
-    assert!(scene.machine.is_drained(0), "a new connection may begin");
+    assert!(scene.machine.is_drained(PeerIndex(0)), "a new connection may begin");
 }
 
 /// The peer acknowledges the local write before it completes locally. A later peer write simply waits for it.
@@ -366,10 +367,10 @@ fn retry_write_closes_the_epoch() {
 fn enabling_two_primaries_online_holds_back_no_write() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[0].link_mut().expect("it is up").resolve = true;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").resolve = true;
     promote_theirs(&mut scene);
     (1..4).for_each(|sequence| scene.say(Stream::Data, &theirs(sequence, 70, block(3), 4096)));
-    scene.machine.peers[0].settings.allow_two_primaries = true;
+    scene.machine.peers[PeerIndex(0)].settings.allow_two_primaries = true;
     scene.say(Stream::Data, &theirs(4, 77, block(5), 4096));
     assert_eq!(scene.heard_all(word_of).last(), Some(&Word::Written(77)));
 }
@@ -379,7 +380,7 @@ fn enabling_two_primaries_online_holds_back_no_write() {
 fn failed_local_flush_leaves_peer_writes_unconfirmed() {
     for policy in [OnIoError::Detach, OnIoError::PassOn] {
         let mut scene = two_primaries(true);
-        scene.machine.volumes[0].settings.on_io_error = policy;
+        scene.machine.volumes[VolumeIndex(0)].settings.on_io_error = policy;
         scene.say(Stream::Data, &theirs(1, 77, block(9), 4096));
         scene.holds_back = is_data_flush;
         scene.flush();
@@ -420,7 +421,7 @@ fn brief_reconnect_does_not_enable_retransmission_to_a_former_primary() {
 fn other_primarys_new_generation_is_accepted_after_several_disk_failures() {
     let mut scene = two_primaries(true);
     scene.order(Command::Detach { volume: 0, force: true });
-    (0..2).for_each(|_| scene.machine.part_to_rejoin(0, "a disk has failed"));
+    (0..2).for_each(|_| scene.machine.part_to_rejoin(PeerIndex(0), "a disk has failed"));
     let theirs = Uuids {
         current: THEIRS,
         bitmap: COMMON,
@@ -443,7 +444,7 @@ fn read_waits_for_a_write_whose_retry_is_pending() {
     scene.say(Stream::Meta, &Packet::RetryWrite(word_on(&scene, 2)));
     let read = scene.read(4, 1);
     scene.let_go();
-    assert_eq!((scene.replies.get(&read), scene.machine.reads_pending(0)), (None, 1));
+    assert_eq!((scene.replies.get(&read), scene.machine.reads_pending(VolumeIndex(0))), (None, 1));
     scene.acknowledge();
     assert_eq!(scene.replies.get(&read), Some(&true));
 }

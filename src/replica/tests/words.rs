@@ -4,6 +4,7 @@ use super::*;
 use crate::control::refusal::StateRefusal;
 use crate::model::units::DEVICE_SECTORS_MAX;
 use crate::replica::admin::refusal::Code;
+use crate::replica::index::PeerIndex;
 use crate::wire::packet::{Data, DataFlags, Pattern, StateChange, Trim};
 
 fn code_of(packet: &Packet) -> Option<i32> {
@@ -80,7 +81,7 @@ fn a_size_that_changes_while_our_bitmap_is_on_its_way_ends_the_connection() {
     scene.write(3, 1);
     scene.greet(&EQUAL);
     // A long bitmap would have filled the socket.
-    scene.machine.peers[0].link_mut().expect("there is a link").data_queued += 2 << 20;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("there is a link").data_queued += 2 << 20;
     scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
     let (sizes, before) = (scene.heard(sizes_of), scene.machine.device_sectors(0));
@@ -119,7 +120,7 @@ fn nothing_comes_between_the_pieces_of_a_bitmap_for_a_kernel() {
         scene.promote();
         scene.write(5, 1);
         scene.greet(&EQUAL);
-        let link = scene.machine.peers[0].link_mut().expect("it is up");
+        let link = scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up");
         link.features = features;
         // Simulate a full socket.
         link.data_queued += 2 << 20;

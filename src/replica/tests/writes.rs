@@ -1,6 +1,7 @@
 //! Tests of application writes, and of events that happen while they are in flight.
 
 use super::*;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// A copy of the disk taken after the reply may read these blocks before they are written.
 #[test]
@@ -245,7 +246,7 @@ fn write_for_the_previous_disk_is_refused_before_the_attach_finishes() {
         let packet = scene.said.iter().find(|it| kind(it)).expect("it was said").clone();
         say_of_second(&mut scene, &packet);
     }
-    assert_eq!(scene.machine.view(1, 0).conn, ConnectionState::Connected);
+    assert_eq!(scene.machine.view(VolumeIndex(1), PeerIndex(0)).conn, ConnectionState::Connected);
 
     scene.order(Command::Detach { volume: 0, force: true });
     scene.holds_back = is_data_write;

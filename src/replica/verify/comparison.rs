@@ -10,6 +10,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::{Owner, Pending};
 use crate::wire::framing::Stream;
@@ -18,8 +19,8 @@ use crate::wire::packet::{BlockId, BlockRequest, Packet};
 /// One block being verified or, on the target, one requested range.
 #[derive(Debug)]
 pub(in crate::replica) struct Comparison {
-    volume: usize,
-    peer: usize,
+    volume: VolumeIndex,
+    peer: PeerIndex,
     range: SectorRange,
     held: Option<Held>,
     stage: Stage,
@@ -54,17 +55,28 @@ impl Comparison {
 impl Resource {
     /// Starts verifying a block on the source and returns the comparison's key. New application writes to the range
     /// wait. The request is sent once earlier ones finish.
-    pub(in crate::replica) fn begin_comparison(&mut self, volume: usize, peer: usize, range: SectorRange) -> usize {
+    pub(in crate::replica) fn begin_comparison(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        range: SectorRange,
+    ) -> usize {
         self.insert_comparison(volume, peer, range, false)
     }
 
     /// Starts serving a digest request on the verify target.
-    pub(in crate::replica) fn begin_answer(&mut self, volume: usize, peer: usize, range: SectorRange) {
+    pub(in crate::replica) fn begin_answer(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         self.peers[peer].serving_bytes += range.bytes();
         self.insert_comparison(volume, peer, range, true);
     }
 
-    fn insert_comparison(&mut self, volume: usize, peer: usize, range: SectorRange, is_answer: bool) -> usize {
+    fn insert_comparison(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        range: SectorRange,
+        is_answer: bool,
+    ) -> usize {
         let (stage, kind) =
             if is_answer { (Stage::Due, Kind::ResyncRead) } else { (Stage::Waiting, Kind::ResyncPending) };
         let (theirs, abandoned) = (Bytes::new(), false);
@@ -95,7 +107,7 @@ impl Resource {
     }
 
     /// The time since which this comparison has waited for `peer`'s digest, if it does.
-    pub(in crate::replica) fn compared_since(&self, key: usize, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn compared_since(&self, key: usize, peer: PeerIndex) -> Option<Instant> {
         match &self.comparisons[key] {
             Comparison { stage: Stage::Asked(since), peer: asked, .. } if *asked == peer => Some(*since),
             _ => None,
@@ -144,12 +156,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn comparison_volume(&self, key: usize) -> usize {
+    pub(in crate::replica) fn comparison_volume(&self, key: usize) -> VolumeIndex {
         self.comparisons[key].volume
     }
 
     /// The number of open verify requests: those sent to the peer, and those received from it.
-    pub(in crate::replica) fn open_comparisons(&self, volume: usize, peer: usize) -> (u64, u64) {
+    pub(in crate::replica) fn open_comparisons(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
         let ours = self.comparisons.iter().map(|(_, state)| state);
         let ours = ours.filter(|state| state.volume == volume && state.peer == peer && !state.abandoned);
         ours.fold((0, 0), |(asked, answering), state| {
@@ -169,7 +181,7 @@ impl Resource {
     }
 
     /// Abandons the volume's open comparisons and queued verify requests when the verify ends.
-    pub(in crate::replica) fn give_up_comparisons(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn give_up_comparisons(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.peers[peer].wishes.retain(|(of, wish)| *of != volume || !wish.is_for_verify());
         let is_mine = |state: &Comparison| state.volume == volume && state.peer == peer && !state.abandoned;
         let mine: Vec<usize> =

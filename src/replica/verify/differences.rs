@@ -18,6 +18,7 @@ use crate::replica::Resource;
 use crate::replica::action::Action;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::split_brain::snapshot::Online;
 
 /// An operator's request about the differences of one volume. It is answered with [`Action::Answer`].
@@ -108,14 +109,15 @@ impl Resource {
         request: DifferenceRequest,
         actions: &mut Vec<Action>,
     ) {
+        let volume = VolumeIndex(volume);
         self.now = now;
         std::mem::swap(&mut self.actions, actions);
         match request {
             _ if self.peers.is_empty() => self.answer(id, Err(StateRefusal::NoNetConfig.into())),
             DifferenceRequest::WaitForVerify => self.volumes[volume].verify_waiters.commands.push(id),
-            DifferenceRequest::Inspect => self.begin_inspection(id, volume, 0),
+            DifferenceRequest::Inspect => self.begin_inspection(id, volume, PeerIndex(0)),
             DifferenceRequest::Repair { from_peer, keeps_undo } => {
-                self.begin_repair(id, volume, 0, from_peer, keeps_undo)
+                self.begin_repair(id, volume, PeerIndex(0), from_peer, keeps_undo)
             }
         }
         self.settle();
@@ -126,7 +128,8 @@ impl Resource {
     /// bitmap then also marks ordinary writes that the peer lacks.
     #[must_use]
     pub fn differences(&self, volume: usize, ranges_max: usize) -> Option<Differences> {
-        let peer = (0..self.peers.len()).find(|peer| self.are_both_current(volume, *peer))?;
+        let volume = VolumeIndex(volume);
+        let peer = self.peers.indices().find(|peer| self.are_both_current(volume, *peer))?;
         let state = &self.volumes[volume];
         let in_bytes = |blocks: Range<u64>| {
             blocks.start * BLOCK_BYTES..(blocks.end * BLOCK_BYTES).min(state.device_sectors * SECTOR_BYTES)
@@ -142,18 +145,18 @@ impl Resource {
     /// The size of the differences of all volumes. `None` while it is changing or cannot be told: during a verify, a repair or a
     /// resync, or without the peer.
     pub(crate) fn settled_difference_bytes(&self) -> Option<u64> {
-        let marked = (0..self.volumes.len()).filter(|volume| self.difference_state(*volume) != DifferenceState::None);
+        let marked = self.volumes.indices().filter(|volume| self.difference_state(*volume) != DifferenceState::None);
         marked
             .map(|volume| {
                 let is_verifying = self.peers.iter().any(|peer| peer.volumes[volume].verify.is_some());
                 let is_settled = !is_verifying && !self.volumes[volume].repair.is_running();
-                self.differences(volume, 0).filter(|_| is_settled).map(|differences| differences.bytes)
+                self.differences(volume.0, 0).filter(|_| is_settled).map(|differences| differences.bytes)
             })
             .sum()
     }
 
     /// Whether both disks are UpToDate and no resync is due. A verify may be running.
-    pub(in crate::replica) fn are_both_current(&self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn are_both_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         (view.conn == ConnectionState::Connected || is_verify(view.conn))
             && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate)
@@ -164,8 +167,8 @@ impl Resource {
     /// The runs of marked blocks from block `from` on.
     pub(in crate::replica) fn marked_ranges(
         &self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         mut from: u64,
     ) -> impl Iterator<Item = Range<u64>> {
         let node = self.peers[peer].settings.node_id.index();
@@ -177,17 +180,17 @@ impl Resource {
         })
     }
 
-    pub(in crate::replica) fn difference_state(&self, volume: usize) -> DifferenceState {
+    pub(in crate::replica) fn difference_state(&self, volume: VolumeIndex) -> DifferenceState {
         self.volumes[volume].record.record().differences
     }
 
     /// A verify has marked a block.
-    pub(in crate::replica) fn note_difference(&mut self, volume: usize) {
+    pub(in crate::replica) fn note_difference(&mut self, volume: VolumeIndex) {
         self.update_disk_record(volume, |record| record.differences = DifferenceState::Found);
     }
 
     /// This disk's version of the marked blocks is in a snapshot, or need not be. No later resync replaces that snapshot.
-    pub(in crate::replica) fn note_differences_kept(&mut self, volume: usize) {
+    pub(in crate::replica) fn note_differences_kept(&mut self, volume: VolumeIndex) {
         if self.difference_state(volume) == DifferenceState::Found {
             self.update_disk_record(volume, |record| record.differences = DifferenceState::Kept);
         }
@@ -195,18 +198,18 @@ impl Resource {
 
     /// A disk without a record was last used by DRBD or an older shimai. Marks that neither a crash nor writes made alone explain
     /// come from a verify.
-    pub(in crate::replica) fn infer_differences(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn infer_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let is_current = |flags: DeviceFlags| flags.contains(DeviceFlags::CONSISTENT);
         let is_unexplained = self
             .own_tuple(volume, peer)
             .is_some_and(|own| own.changed_blocks > 0 && own.bitmap.is_none() && !own.crashed_primary);
-        if is_unexplained && self.superblock(volume).is_some_and(|superblock| is_current(superblock.flags)) {
+        if is_unexplained && self.superblock(volume.0).is_some_and(|superblock| is_current(superblock.flags)) {
             self.note_difference(volume);
         }
     }
 
     /// Whether a resync onto this disk has to make a snapshot first.
-    fn must_keep_differences(&self, volume: usize, peer: usize) -> bool {
+    fn must_keep_differences(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let state = &self.volumes[volume];
         let is_at_risk = match self.difference_state(volume) {
             // A new snapshot would replace the live one, which may be the only copy of what a split brain discarded. The live
@@ -222,12 +225,17 @@ impl Resource {
             }
         };
         let is_blank =
-            self.superblock(volume).is_none_or(|superblock| superblock.generations.current.is_just_created());
+            self.superblock(volume.0).is_none_or(|superblock| superblock.generations.current.is_just_created());
         is_at_risk && !is_blank && state.settings.split_brain_undo && !self.peers[peer].without_undo
     }
 
     /// The handshake has decided: the target of a resync saves its differing blocks before it sends its bitmap.
-    pub(in crate::replica) fn plan_snapshot_of_differences(&mut self, volume: usize, peer: usize, outcome: Outcome) {
+    pub(in crate::replica) fn plan_snapshot_of_differences(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        outcome: Outcome,
+    ) {
         let must_keep = matches!(outcome, Outcome::Target { .. }) && self.must_keep_differences(volume, peer);
         let at = &mut self.peers[peer].volumes[volume];
         at.keeps_only_differences = must_keep && !at.keeps_first;
@@ -235,7 +243,7 @@ impl Resource {
     }
 
     /// For a resync that begins without a bitmap exchange: true if it has to wait for a snapshot.
-    pub(in crate::replica) fn awaits_snapshot_of_differences(&mut self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn awaits_snapshot_of_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         if self.volumes[volume].snapshots.is_making(Online::Resync) {
             return true;
         }
@@ -247,14 +255,14 @@ impl Resource {
     }
 
     /// Writes the changed bitmap pages, and the record after them.
-    pub(in crate::replica) fn save_marks(&mut self, volume: usize) {
+    pub(in crate::replica) fn save_marks(&mut self, volume: VolumeIndex) {
         if let Some(disk) = self.volumes[volume].usable_disk() {
             disk.after_pages(Then::ChangesCounted);
             self.write_disk_record(volume);
         }
     }
 
-    pub(in crate::replica) fn note_end_of_verify(&mut self, volume: usize, verify: &Verify) {
+    pub(in crate::replica) fn note_end_of_verify(&mut self, volume: VolumeIndex, verify: &Verify) {
         let differing = verify.findings.differing();
         self.volumes[volume].verify_waiters.last =
             Some(VerifyResult { differing, unreadable: verify.skipped, left: verify.left() });
@@ -264,7 +272,7 @@ impl Resource {
     }
 
     /// Called after each event.
-    pub(in crate::replica) fn settle_differences(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn settle_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.difference_state(volume) != DifferenceState::None {
             self.follow_differences(volume, peer);
         }
@@ -276,7 +284,7 @@ impl Resource {
         }
     }
 
-    fn follow_differences(&mut self, volume: usize, peer: usize) {
+    fn follow_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let (role, peer_role) = (self.role, self.view(volume, peer).peer);
         let is_current = self.are_both_current(volume, peer);
         let is_repaired = is_current && self.bits_left(volume, peer) == 0;
@@ -293,7 +301,7 @@ impl Resource {
         });
     }
 
-    fn verify_result(&self, volume: usize, peer: usize) -> Result<(), Refusal> {
+    fn verify_result(&self, volume: VolumeIndex, peer: PeerIndex) -> Result<(), Refusal> {
         let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
         let number = self.volumes[volume].settings.number;
         let kib = |blocks: u64| blocks * BLOCK_BYTES / 1024;

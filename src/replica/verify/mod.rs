@@ -34,6 +34,7 @@ use crate::control::refusal::StateRefusal;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::auth::Hash;
 use findings::Findings;
 use source::Source;
@@ -126,14 +127,14 @@ pub(super) fn is_verify(conn: ConnectionState) -> bool {
 impl Resource {
     /// The digest that both nodes have agreed on; `None` without one, or if it is none that we know. Two shimai nodes use
     /// SHA-256 if none is configured.
-    pub(super) fn verify_algorithm(&self, peer: usize) -> Option<Hash> {
+    pub(super) fn verify_algorithm(&self, peer: PeerIndex) -> Option<Hash> {
         let name = self.peers[peer].settings.verify_alg.as_str();
         Hash::from_name(if name.is_empty() && self.has_extension(peer) { "sha256" } else { name })
     }
 
     /// Why a verify cannot start, if so. The state rules alone would treat an old disk as current, or silently stay
     /// Connected.
-    pub(super) fn refusal_of_verify(&self, volume: usize, peer: usize) -> Option<StateRefusal> {
+    pub(super) fn refusal_of_verify(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
         use StateRefusal as R;
         let view = self.view(volume, peer);
         let rows = [
@@ -149,17 +150,17 @@ impl Resource {
     }
 
     /// True if the protocol version lets the source announce the end of a verify, so that it can stop at any sector.
-    pub(super) fn may_stop_early(&self, peer: usize) -> bool {
+    pub(super) fn may_stop_early(&self, peer: PeerIndex) -> bool {
         self.version(peer) >= 97 && self.version(peer) != 100
     }
 
     /// Blocks of the volume, the last of which may be shorter.
-    pub(super) fn blocks_of_volume(&self, volume: usize) -> u64 {
+    pub(super) fn blocks_of_volume(&self, volume: VolumeIndex) -> u64 {
         self.volumes[volume].device_sectors.div_ceil(BLOCK_SECTORS)
     }
 
     /// Records the verify result for a range, and marks it out of sync if it differs.
-    pub(super) fn judge(&mut self, volume: usize, peer: usize, range: SectorRange, verdict: Verdict) {
+    pub(super) fn judge(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, verdict: Verdict) {
         if verdict == Verdict::Differs {
             self.set_bits(volume, peer, range);
             self.doubt_backups(volume, Some(range));
@@ -178,7 +179,7 @@ impl Resource {
     }
 
     /// Logs each run of differing blocks.
-    fn report(&mut self, volume: usize, runs: Vec<Range<u64>>) {
+    fn report(&mut self, volume: VolumeIndex, runs: Vec<Range<u64>>) {
         let (number, device) = (self.volumes[volume].settings.number, self.volumes[volume].device_sectors);
         for run in runs {
             let start = BlockIndex(run.start).sector().0;
@@ -189,7 +190,7 @@ impl Resource {
 
     /// Ends a verify that has compared its whole range: logs the result, runs `out-of-sync` if blocks differ, and
     /// returns to Connected.
-    pub(super) fn finish_verify(&mut self, volume: usize, peer: usize) {
+    pub(super) fn finish_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(verify) = self.end_verify(volume, peer) else { return };
         let number = self.volumes[volume].settings.number;
         let (seconds, judged) = (self.now.since(verify.started).as_secs(), verify.findings.judged());
@@ -215,7 +216,7 @@ impl Resource {
 
     /// Cleans up after the state has left VerifyS or VerifyT. If the verify was interrupted, the next one resumes where
     /// it stopped.
-    pub(super) fn leave_verify(&mut self, volume: usize, peer: usize) {
+    pub(super) fn leave_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.end_verify(volume, peer).is_some() {
             let number = self.volumes[volume].settings.number;
             let sector = BlockIndex(self.peers[peer].volumes[volume].verify_from).sector().0;
@@ -223,7 +224,7 @@ impl Resource {
         }
     }
 
-    fn end_verify(&mut self, volume: usize, peer: usize) -> Option<Verify> {
+    fn end_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<Verify> {
         let mut verify = self.peers[peer].volumes[volume].verify.take()?;
         self.give_up_comparisons(volume, peer);
         let runs = verify.findings.close();

@@ -28,6 +28,7 @@ use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::split_brain::snapshot::Online;
 use crate::wire::extension::{Extension, RepairStep};
 
@@ -64,7 +65,7 @@ enum Stage {
 #[derive(Debug)]
 struct Job {
     id: u64,
-    peer: usize,
+    peer: PeerIndex,
     task: Task,
     stage: Stage,
     /// The command that started it, if that was given on this node.
@@ -105,8 +106,8 @@ impl Resource {
     pub(in crate::replica) fn begin_repair(
         &mut self,
         id: CommandId,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         from_peer: bool,
         keeps_undo: bool,
     ) {
@@ -116,12 +117,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn begin_inspection(&mut self, id: CommandId, volume: usize, peer: usize) {
+    pub(in crate::replica) fn begin_inspection(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
         self.volumes[volume].repair.samples.clear();
         self.begin_own_job(id, volume, peer, Task::Inspect);
     }
 
-    fn begin_own_job(&mut self, command: CommandId, volume: usize, peer: usize, task: Task) -> bool {
+    fn begin_own_job(&mut self, command: CommandId, volume: VolumeIndex, peer: PeerIndex, task: Task) -> bool {
         if let Some(refusal) = self.refusal_of_new_job(volume, peer) {
             self.answer(command, Err(refusal));
             return false;
@@ -131,7 +132,7 @@ impl Resource {
         true
     }
 
-    fn begin_job(&mut self, volume: usize, peer: usize, id: u64, task: Task, command: Option<CommandId>) {
+    fn begin_job(&mut self, volume: VolumeIndex, peer: PeerIndex, id: u64, task: Task, command: Option<CommandId>) {
         let stage = if task == Task::Source { Stage::Serving } else { Stage::Listing(0) };
         let job = Job { id, peer, task, stage, command, run: None, repaired_blocks: 0, needs_snapshot: false };
         self.volumes[volume].repair.job = Some(job);
@@ -140,7 +141,7 @@ impl Resource {
         }
     }
 
-    fn refusal_of_new_job(&self, volume: usize, peer: usize) -> Option<Refusal> {
+    fn refusal_of_new_job(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Refusal> {
         let number = self.volumes[volume].settings.number;
         let is_busy = self.volumes[volume].repair.is_running();
         let busy = || Refusal::state(StateRefusal::InTransientState, format!("a repair of volume {number} is running"));
@@ -148,7 +149,7 @@ impl Resource {
     }
 
     /// Why a job cannot begin, or cannot go on.
-    fn obstacle_to_repair(&self, volume: usize, peer: usize) -> Option<Refusal> {
+    fn obstacle_to_repair(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Refusal> {
         let view = self.view(volume, peer);
         let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
         let number = self.volumes[volume].settings.number;
@@ -181,13 +182,19 @@ impl Resource {
     }
 
     /// Sends a step of the volume's job.
-    pub(in crate::replica) fn send_repair_step(&mut self, volume: usize, step: RepairStep) {
+    pub(in crate::replica) fn send_repair_step(&mut self, volume: VolumeIndex, step: RepairStep) {
         if let Some(&Job { id, peer, .. }) = self.volumes[volume].repair.job.as_ref() {
             self.send_extension(volume, peer, &Extension::Repair(id, step));
         }
     }
 
-    pub(in crate::replica) fn on_repair_step(&mut self, volume: usize, peer: usize, id: u64, step: RepairStep) {
+    pub(in crate::replica) fn on_repair_step(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        id: u64,
+        step: RepairStep,
+    ) {
         // A packet before this one may have ended the job.
         self.check_repair(volume);
         if self.volumes[volume].repair.job.as_ref().is_none_or(|job| job.id != id) {
@@ -211,7 +218,7 @@ impl Resource {
     }
 
     /// `None` if the step does not fit the job's stage or the volume's size.
-    fn take_repair_step(&mut self, volume: usize, peer: usize, step: RepairStep) -> Option<()> {
+    fn take_repair_step(&mut self, volume: VolumeIndex, peer: PeerIndex, step: RepairStep) -> Option<()> {
         let &Job { task, stage, run, .. } = self.volumes[volume].repair.job.as_ref()?;
         match (step, stage, run) {
             (RepairStep::Failed(reason), ..) => {
@@ -244,7 +251,7 @@ impl Resource {
     }
 
     /// The sectors of some blocks; `None` if they reach beyond the volume.
-    fn sectors_of(&self, volume: usize, blocks: &Range<u64>) -> Option<SectorRange> {
+    fn sectors_of(&self, volume: VolumeIndex, blocks: &Range<u64>) -> Option<SectorRange> {
         (blocks.end <= self.blocks_of_volume(volume)).then(|| {
             let start = BlockIndex(blocks.start).sector();
             SectorRange {
@@ -254,7 +261,14 @@ impl Resource {
         })
     }
 
-    fn on_marks(&mut self, volume: usize, peer: usize, from: u64, ranges: &[Range<u64>], has_more: bool) -> Option<()> {
+    fn on_marks(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        from: u64,
+        ranges: &[Range<u64>],
+        has_more: bool,
+    ) -> Option<()> {
         let before = self.bits_left(volume, peer);
         for blocks in ranges {
             self.set_bits(volume, peer, self.sectors_of(volume, blocks)?);
@@ -284,7 +298,7 @@ impl Resource {
     }
 
     /// The snapshot that the repair waited for is durable, or could not be made.
-    pub(in crate::replica) fn on_repair_snapshot(&mut self, volume: usize, result: Result<(), &str>) {
+    pub(in crate::replica) fn on_repair_snapshot(&mut self, volume: VolumeIndex, result: Result<(), &str>) {
         let Some(job) = self.volumes[volume].repair.job.as_mut().filter(|job| job.stage == Stage::Saving) else {
             return;
         };
@@ -302,7 +316,7 @@ impl Resource {
     }
 
     /// Ends the job if the states no longer allow it.
-    pub(in crate::replica) fn check_repair(&mut self, volume: usize) {
+    pub(in crate::replica) fn check_repair(&mut self, volume: VolumeIndex) {
         let Some(job) = self.volumes[volume].repair.job.as_ref() else { return };
         if let Some(refusal) = self.obstacle_to_repair(volume, job.peer) {
             self.fail_repair(volume, &refusal.sentence);
@@ -315,7 +329,7 @@ impl Resource {
     }
 
     /// Called after each event: begins the target's next run.
-    pub(in crate::replica) fn settle_repair(&mut self, volume: usize) {
+    pub(in crate::replica) fn settle_repair(&mut self, volume: VolumeIndex) {
         self.check_repair(volume);
         let state = &self.volumes[volume].repair;
         let Some(&Job { peer, task, stage: Stage::Copying(from), run: None, .. }) = state.job.as_ref() else { return };
@@ -338,7 +352,7 @@ impl Resource {
         }
     }
 
-    fn begin_run(&mut self, volume: usize, peer: usize, task: Task, range: SectorRange) {
+    fn begin_run(&mut self, volume: VolumeIndex, peer: PeerIndex, task: Task, range: SectorRange) {
         let run = self.hold_run(volume, peer, task, range);
         if let Some(job) = self.volumes[volume].repair.job.as_mut() {
             job.run = Some(run);
@@ -347,7 +361,7 @@ impl Resource {
     }
 
     /// The job's run has ended; both copies have the same `repaired` sectors.
-    pub(in crate::replica) fn on_run_finished(&mut self, volume: usize, repaired: Option<SectorRange>) {
+    pub(in crate::replica) fn on_run_finished(&mut self, volume: VolumeIndex, repaired: Option<SectorRange>) {
         let Some(job) = self.volumes[volume].repair.job.as_mut() else { return };
         job.run = None;
         if let Some(range) = repaired {
@@ -359,14 +373,14 @@ impl Resource {
         }
     }
 
-    fn repair_failure(&self, volume: usize, reason: &str) -> Refusal {
+    fn repair_failure(&self, volume: VolumeIndex, reason: &str) -> Refusal {
         let (name, number) = (&self.settings.name, self.volumes[volume].settings.number);
         let sentence = format!("the repair of volume {number} stopped: {reason}");
         Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence).next(format!("why {name}"))
     }
 
     /// Ends the job on both nodes.
-    pub(in crate::replica) fn fail_repair(&mut self, volume: usize, reason: &str) {
+    pub(in crate::replica) fn fail_repair(&mut self, volume: VolumeIndex, reason: &str) {
         // A connection that is shaking hands is a new one, and knows nothing of the job.
         let job = self.volumes[volume].repair.job.as_ref();
         if job.is_some_and(|job| self.view(volume, job.peer).conn >= ConnectionState::Connected) {
@@ -375,7 +389,7 @@ impl Resource {
         self.end_job(volume, Err(self.repair_failure(volume, reason)));
     }
 
-    fn end_job(&mut self, volume: usize, result: Result<(), Refusal>) {
+    fn end_job(&mut self, volume: VolumeIndex, result: Result<(), Refusal>) {
         let Some(job) = self.volumes[volume].repair.job.take() else { return };
         if let Some(run) = job.run {
             self.abandon_run(run);

@@ -14,6 +14,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::{Owner, Pending};
 use crate::wire::extension::RepairStep;
@@ -32,8 +33,8 @@ enum Stage {
 /// A held range of a repair or an inspection.
 #[derive(Debug)]
 pub(in crate::replica) struct Run {
-    volume: usize,
-    peer: usize,
+    volume: VolumeIndex,
+    peer: PeerIndex,
     task: Task,
     range: SectorRange,
     held: Held,
@@ -46,7 +47,13 @@ pub(in crate::replica) struct Run {
 
 impl Resource {
     /// Creates a run, which starts as soon as no write is in its way. Returns its key.
-    pub(in crate::replica) fn hold_run(&mut self, volume: usize, peer: usize, task: Task, range: SectorRange) -> usize {
+    pub(in crate::replica) fn hold_run(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        task: Task,
+        range: SectorRange,
+    ) -> usize {
         let (stage, kind) =
             if task == Task::Source { (Stage::Due, Kind::ResyncRead) } else { (Stage::Unasked, Kind::ResyncPending) };
         let key = self.repair_runs.vacant_key();
@@ -159,7 +166,7 @@ impl Resource {
         self.release_interval(run.volume, run.held);
     }
 
-    pub(in crate::replica) fn run_volume(&self, key: usize) -> usize {
+    pub(in crate::replica) fn run_volume(&self, key: usize) -> VolumeIndex {
         self.repair_runs[key].volume
     }
 
@@ -168,7 +175,7 @@ impl Resource {
     }
 
     /// Since when the run has waited for that peer.
-    pub(in crate::replica) fn run_awaited_since(&self, key: usize, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn run_awaited_since(&self, key: usize, peer: PeerIndex) -> Option<Instant> {
         match self.repair_runs[key] {
             Run { stage: Stage::WithPeer(since), peer: awaited, .. } if awaited == peer => Some(since),
             _ => None,

@@ -17,6 +17,7 @@ use crate::model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::resync::rate::{Controller, TICK};
 use crate::replica::state::peer_request::Agreement;
 use crate::replica::state::{Origin, View};
@@ -44,8 +45,8 @@ impl Source {
 
 impl Resource {
     /// Handles the `verify` command: starts a verify, or changes the end of the running one.
-    pub(in crate::replica) fn verify(&mut self, id: CommandId, volume: usize, part: Part) {
-        let Some(peer) = (0..self.peers.len()).next() else {
+    pub(in crate::replica) fn verify(&mut self, id: CommandId, volume: VolumeIndex, part: Part) {
+        let Some(peer) = self.sole_peer() else {
             return self.answer(id, Err(StateRefusal::NoNetConfig.into()));
         };
         let moves_the_end = self.view(volume, peer).conn == ConnectionState::VerifyS && part.start.is_none();
@@ -66,7 +67,7 @@ impl Resource {
         self.ask_connection(volume, peer, ConnectionState::VerifyS, Agreement::Verify(id, part));
     }
 
-    fn explained_refusal_of_verify(&self, volume: usize, peer: usize, code: StateRefusal) -> Refusal {
+    fn explained_refusal_of_verify(&self, volume: VolumeIndex, peer: PeerIndex, code: StateRefusal) -> Refusal {
         let (view, settings) = (self.view(volume, peer), &self.peers[peer].settings);
         let (name, other, number) = (&self.settings.name, &settings.name, self.volumes[volume].settings.number);
         let text = code.text();
@@ -93,8 +94,8 @@ impl Resource {
     /// Starts the verify once the peer has agreed.
     pub(in crate::replica) fn begin_verify(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         part: Part,
     ) -> Result<(), StateRefusal> {
         if let Some(refusal) = self.refusal_of_verify(volume, peer) {
@@ -125,7 +126,7 @@ impl Resource {
     }
 
     /// Changes the end of the running verify. Blocks already requested are still compared.
-    fn move_end_of_verify(&mut self, volume: usize, peer: usize, stop: Option<u64>) {
+    fn move_end_of_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, stop: Option<u64>) {
         let blocks = self.blocks_of_volume(volume);
         if let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() {
             let cursor = verify.source().map_or(0, |source| source.cursor);
@@ -134,7 +135,7 @@ impl Resource {
         self.try_finish_verify(volume, peer);
     }
 
-    pub(in crate::replica) fn verify_deadline(&self, volume: usize, peer: usize) -> Option<Instant> {
+    pub(in crate::replica) fn verify_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
         match &self.peers[peer].volumes[volume].verify.as_ref()?.side {
             Side::Source(source) => source.tick_at,
             Side::Target(_) => None,
@@ -142,7 +143,7 @@ impl Resource {
     }
 
     /// Runs the source's 100 ms tick if it is due: requests as many digests as the rate controller allows.
-    pub(in crate::replica) fn on_verify_tick(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn on_verify_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let now = self.now;
         let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
         let (mark, left) = (verify.marks.recent(), verify.left());
@@ -158,11 +159,11 @@ impl Resource {
         self.try_finish_verify(volume, peer);
     }
 
-    pub(in crate::replica) fn verify_source(&mut self, volume: usize, peer: usize) -> Option<&mut Source> {
+    pub(in crate::replica) fn verify_source(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<&mut Source> {
         self.peers[peer].volumes[volume].verify.as_mut().and_then(Verify::source)
     }
 
-    fn ask_for_digests(&mut self, volume: usize, peer: usize, mut budget: u64) {
+    fn ask_for_digests(&mut self, volume: VolumeIndex, peer: PeerIndex, mut budget: u64) {
         let device = self.volumes[volume].device_sectors;
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
         while budget >= BLOCK_SECTORS {
@@ -192,8 +193,8 @@ impl Resource {
     /// Handles the target's digest of a block.
     pub(in crate::replica) fn on_verify_reply(
         &mut self,
-        volume: usize,
-        peer: usize,
+        volume: VolumeIndex,
+        peer: PeerIndex,
         request: BlockRequest,
         digest: Bytes,
     ) {
@@ -203,14 +204,26 @@ impl Resource {
     }
 
     /// Handles the target's refusal or failure to read a block, which counts as skipped.
-    pub(in crate::replica) fn on_verify_refused(&mut self, volume: usize, peer: usize, sector: Sector, bytes: u32) {
+    pub(in crate::replica) fn on_verify_refused(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: Sector,
+        bytes: u32,
+    ) {
         if let Some(key) = self.answered_comparison(volume, peer, sector, bytes) {
             self.forget_comparison(key);
             self.note_judged(volume, peer, SectorRange::from_bytes(sector, u64::from(bytes)), Verdict::Skipped);
         }
     }
 
-    fn answered_comparison(&mut self, volume: usize, peer: usize, sector: Sector, bytes: u32) -> Option<usize> {
+    fn answered_comparison(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: Sector,
+        bytes: u32,
+    ) -> Option<usize> {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         // Late replies from an aborted verify are harmless.
         let open = self.verify_source(volume, peer)?.open.get(&sector.block().0).copied();
@@ -224,14 +237,20 @@ impl Resource {
     }
 
     /// Sends a block's result to the target and records it.
-    pub(in crate::replica) fn on_compared(&mut self, volume: usize, peer: usize, range: SectorRange, verdict: Verdict) {
+    pub(in crate::replica) fn on_compared(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        range: SectorRange,
+        verdict: Verdict,
+    ) {
         let block_id = if verdict == Verdict::Same { BlockId::IN_SYNC } else { BlockId::OUT_OF_SYNC };
         let ack = self.block_ack(volume, peer, range, block_id);
         self.send(peer, Stream::Meta, volume, &Packet::OnlineVerifyResult(ack));
         self.note_judged(volume, peer, range, verdict);
     }
 
-    fn note_judged(&mut self, volume: usize, peer: usize, range: SectorRange, verdict: Verdict) {
+    fn note_judged(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, verdict: Verdict) {
         if let Some(source) = self.verify_source(volume, peer) {
             source.open.remove(&range.start.block().0);
         }
@@ -241,7 +260,7 @@ impl Resource {
     }
 
     /// Requests more digests after a result, to keep `c-fill-target` in flight within this tick's ceiling.
-    fn top_up_verify(&mut self, volume: usize, peer: usize) {
+    fn top_up_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(source) = self.verify_source(volume, peer) else { return };
         let room = source.controller.fill_sectors().saturating_sub(source.open_sectors());
         let budget = room.min(source.allowance);
@@ -251,7 +270,7 @@ impl Resource {
         }
     }
 
-    fn try_finish_verify(&mut self, volume: usize, peer: usize) {
+    fn try_finish_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
         let end = verify.blocks.end;
         if verify.source().is_some_and(|source| source.cursor >= end && source.open.is_empty()) {

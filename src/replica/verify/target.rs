@@ -8,6 +8,7 @@ use super::{Side, Verdict, Verify};
 use crate::model::state::{ConnectionState, DiskState, StateWord};
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX};
 
@@ -22,23 +23,28 @@ pub(in crate::replica) struct Target {
 
 impl Resource {
     /// Sets up the target's state after this node has agreed to a verify.
-    pub(in crate::replica) fn become_verify_target(&mut self, volume: usize, peer: usize) {
+    pub(in crate::replica) fn become_verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let blocks = self.blocks_of_volume(volume);
         let side = Side::Target(Target::default());
         self.peers[peer].volumes[volume].verify = Some(Verify::new(self.now, 0..blocks, side));
     }
 
-    fn verify_target(&mut self, volume: usize, peer: usize) -> Option<&mut Target> {
+    fn verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<&mut Target> {
         self.peers[peer].volumes[volume].verify.as_mut().and_then(Verify::target)
     }
 
     /// Whether this node is the target of a verify whose first request has arrived.
-    pub(in crate::replica) fn is_answering_verify(&mut self, volume: usize, peer: usize) -> bool {
+    pub(in crate::replica) fn is_answering_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.verify_target(volume, peer).is_some_and(|target| target.has_begun)
     }
 
     /// Handles the source's request for a digest.
-    pub(in crate::replica) fn on_verify_request(&mut self, volume: usize, peer: usize, request: BlockRequest) {
+    pub(in crate::replica) fn on_verify_request(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        request: BlockRequest,
+    ) {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
         if range.end().0 > self.volumes[volume].device_sectors
             || request.bytes > REQUEST_BYTES_MAX
@@ -62,7 +68,7 @@ impl Resource {
     }
 
     /// Handles the source's result for a compared range.
-    pub(in crate::replica) fn on_verify_result(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
+    pub(in crate::replica) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         let range = SectorRange::from_bytes(ack.sector, u64::from(ack.bytes));
         let verdict = match ack.block_id {
             BlockId::IN_SYNC => Verdict::Same,
@@ -92,7 +98,7 @@ impl Resource {
     }
 
     /// Starts ending the verify if the source's P_STATE says Connected, after which it requests nothing more.
-    pub(in crate::replica) fn consider_end_of_verify(&mut self, volume: usize, peer: usize, word: StateWord) {
+    pub(in crate::replica) fn consider_end_of_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
         let is_over = word.conn() == ConnectionState::Connected.number() && self.may_stop_early(peer);
         // A state sent before the source got the agreement must not end a verify that has not begun.
         let is_waited_for = |target: &mut Target| target.has_begun && target.ending.is_none();
@@ -105,8 +111,8 @@ impl Resource {
     }
 
     /// Finishes a verify whose final ping is acknowledged, so that no results are in flight.
-    pub(in crate::replica) fn on_ping_ack_for_verify(&mut self, peer: usize) {
-        for volume in 0..self.volumes.len() {
+    pub(in crate::replica) fn on_ping_ack_for_verify(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
             let ending = self.verify_target(volume, peer).and_then(|target| target.ending);
             if ending.is_some_and(|ping| self.is_answered(peer, ping)) {
                 self.finish_verify(volume, peer);

@@ -1,0 +1,213 @@
+//! Typed indices and keys, and the containers that accept only them.
+//!
+//! Events, actions and public methods use plain `usize`. They are converted where they enter or leave the resource.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::{Index, IndexMut};
+
+use slab::Slab;
+
+use super::settings::PEERS_MAX;
+
+/// A position in one kind of container.
+pub(super) trait Key: Copy {
+    fn new(position: usize) -> Self;
+    fn position(self) -> usize;
+}
+
+/// Defines a newtype that implements [`Key`].
+macro_rules! key {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(in crate::replica) struct $name(pub(in crate::replica) usize);
+
+        impl $crate::replica::index::Key for $name {
+            fn new(position: usize) -> Self {
+                Self(position)
+            }
+
+            fn position(self) -> usize {
+                self.0
+            }
+        }
+    };
+}
+pub(super) use key;
+
+key! {
+    /// The position of a volume in the resource's settings. It is not the volume's number.
+    VolumeIndex
+}
+key! {
+    /// The position of a peer in the resource's settings. It is not the peer's node id.
+    PeerIndex
+}
+key! {
+    /// A piece of an application write. It is also the write's block id on the wire.
+    WriteKey
+}
+key! {
+    /// A write received from a peer.
+    PeerWriteKey
+}
+
+impl fmt::Display for VolumeIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Display for PeerIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl VolumeIndex {
+    /// The volume that stands for the whole resource in packets and states that belong to the connection.
+    pub(super) const FIRST: Self = Self(0);
+}
+
+impl<T> Index<PeerIndex> for [T; PEERS_MAX] {
+    type Output = T;
+
+    fn index(&self, peer: PeerIndex) -> &T {
+        &self.as_slice()[peer.0]
+    }
+}
+
+impl<T> IndexMut<PeerIndex> for [T; PEERS_MAX] {
+    fn index_mut(&mut self, peer: PeerIndex) -> &mut T {
+        &mut self.as_mut_slice()[peer.0]
+    }
+}
+
+/// A vector of fixed length that is indexed by `K`.
+#[derive(Clone, Debug)]
+pub(super) struct IndexVec<K, T>(Vec<T>, PhantomData<K>);
+
+impl<K: Key, T> IndexVec<K, T> {
+    /// All indices in ascending order. The iterator does not borrow the vector.
+    pub(super) fn indices(&self) -> impl Iterator<Item = K> + Clone + use<K, T> {
+        (0..self.0.len()).map(K::new)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn get(&self, index: K) -> Option<&T> {
+        self.0.get(index.position())
+    }
+
+    pub(super) fn iter(&self) -> std::slice::Iter<'_, T> {
+        self.0.iter()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> std::slice::IterMut<'_, T> {
+        self.0.iter_mut()
+    }
+
+    /// The elements with their indices.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (K, &T)> {
+        self.indices().zip(&self.0)
+    }
+
+    /// The index of the first element that satisfies `is_meant`.
+    pub(super) fn position(&self, is_meant: impl FnMut(&T) -> bool) -> Option<K> {
+        self.0.iter().position(is_meant).map(K::new)
+    }
+}
+
+impl<K, T> FromIterator<T> for IndexVec<K, T> {
+    fn from_iter<I: IntoIterator<Item = T>>(elements: I) -> Self {
+        Self(elements.into_iter().collect(), PhantomData)
+    }
+}
+
+impl<K: Key, T> Index<K> for IndexVec<K, T> {
+    type Output = T;
+
+    fn index(&self, index: K) -> &T {
+        &self.0[index.position()]
+    }
+}
+
+impl<K: Key, T> IndexMut<K> for IndexVec<K, T> {
+    fn index_mut(&mut self, index: K) -> &mut T {
+        &mut self.0[index.position()]
+    }
+}
+
+/// A [`Slab`] whose keys have the type `K`.
+#[derive(Debug)]
+pub(super) struct KeyedSlab<K, T>(Slab<T>, PhantomData<K>);
+
+impl<K, T> Default for KeyedSlab<K, T> {
+    fn default() -> Self {
+        Self(Slab::new(), PhantomData)
+    }
+}
+
+impl<K: Key, T> KeyedSlab<K, T> {
+    pub(super) fn insert(&mut self, value: T) -> K {
+        K::new(self.0.insert(value))
+    }
+
+    /// The key that the next `insert` returns.
+    pub(super) fn vacant_key(&self) -> K {
+        K::new(self.0.vacant_key())
+    }
+
+    pub(super) fn remove(&mut self, key: K) -> T {
+        self.0.remove(key.position())
+    }
+
+    pub(super) fn contains(&self, key: K) -> bool {
+        self.0.contains(key.position())
+    }
+
+    pub(super) fn get(&self, key: K) -> Option<&T> {
+        self.0.get(key.position())
+    }
+
+    pub(super) fn get_mut(&mut self, key: K) -> Option<&mut T> {
+        self.0.get_mut(key.position())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (K, &T)> {
+        self.0.iter().map(|(key, value)| (K::new(key), value))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (K, &mut T)> {
+        self.0.iter_mut().map(|(key, value)| (K::new(key), value))
+    }
+}
+
+impl<K: Key, T> Index<K> for KeyedSlab<K, T> {
+    type Output = T;
+
+    fn index(&self, key: K) -> &T {
+        &self.0[key.position()]
+    }
+}
+
+impl<K: Key, T> IndexMut<K> for KeyedSlab<K, T> {
+    fn index_mut(&mut self, key: K) -> &mut T {
+        &mut self.0[key.position()]
+    }
+}
