@@ -14,7 +14,7 @@ impl Resource {
     /// If an invariant is violated.
     pub fn check(&self) {
         // `take` avoids scanning the vacant slab entries after the last write.
-        let writes = || self.writes.iter().take(self.writes.len());
+        let writes = || self.requests.writes.iter().take(self.requests.writes.len());
         for (_, write) in writes() {
             assert!(write.held.is_some() != write.completed, "a write holds its interval until it is completed");
             let sent = write.epoch.iter().any(Option::is_some);
@@ -24,7 +24,7 @@ impl Resource {
             if let Some(disk) = volume.disk.as_ref().filter(|_| volume.has_disk()) {
                 disk.log.check();
                 let running = writes().any(|(_, write)| write.volume == number && write.pin == Some(disk.incarnation));
-                let foreign = || self.peer_writes.iter().any(|(_, write)| write.pin == Some(disk.incarnation));
+                let foreign = || self.receiver.writes.iter().any(|(_, write)| write.pin == Some(disk.incarnation));
                 assert!(running || disk.log.pinned_count() == 0 || foreign(), "an extent is pinned by nobody");
                 assert!(!running || disk.log.pinned_count() > 0, "every running write is pinned");
             }
@@ -34,7 +34,7 @@ impl Resource {
             for (volume, at) in peer.volumes.entries() {
                 let conn = self.view(volume, number).conn;
                 assert!(
-                    at.verify.is_some() == is_verify(conn),
+                    at.verify.running.is_some() == is_verify(conn),
                     "volume {volume} is {conn} and compares nothing, or compares and is not"
                 );
             }
@@ -45,7 +45,7 @@ impl Resource {
             );
             let both = self.role == Role::Primary && peer.role == Role::Primary;
             assert!(!both || peer.settings.allow_two_primaries, "two primaries with peer {number}");
-            let gives_up = self.role == Role::Primary && peer.discard_my_data;
+            let gives_up = self.role == Role::Primary && peer.split_brain.discard_my_data;
             assert!(!gives_up || self.commands.demotion.is_some(), "a Primary gives up its data to peer {number}");
         }
     }

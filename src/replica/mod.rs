@@ -31,6 +31,8 @@ mod disk;
 mod index;
 mod invariants;
 mod lease;
+mod output;
+mod peer;
 mod random;
 mod receiver;
 mod request;
@@ -42,11 +44,6 @@ mod volume;
 
 #[cfg(test)]
 mod tests;
-
-use std::collections::VecDeque;
-
-use bytes::{Bytes, BytesMut};
-use slab::Slab;
 
 pub use crate::model::mutants::mutant;
 pub(crate) use admin::status::VolumeCondition;
@@ -62,22 +59,30 @@ pub use split_brain::{divergence, snapshot};
 pub use state::known_generations::KnownGenerations;
 pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};
 
-use self::action::{Action, LogLevel, RequestError};
-use self::admin::command::Commands;
-use self::connection::link::Peer;
-use self::event::Event;
-use self::lease::reply_gate::Door;
-use self::random::Random;
-use self::settings::{PEERS_MAX, Settings};
-use self::volume::{Owner, Pending, Ticketed, Volume};
-use crate::model::ids::{RequestId, Ticket};
-use crate::model::state::{Role, StateWord};
-use crate::model::time::{Instant, earlier};
-use crate::replica::index::{IndexVec, KeyedSlab, PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
+use std::collections::VecDeque;
 
-/// The size of the buffer from which encoded packet headers are split. It lasts for hundreds of packets; without
-/// preallocation each packet would allocate its own.
-const HEADS_BYTES: usize = 16 << 10;
+use slab::Slab;
+
+use crate::model::ids::Ticket;
+use crate::model::state::Role;
+use crate::model::time::{Instant, earlier};
+use crate::replica::action::{Action, LogLevel};
+use crate::replica::admin::command::Commands;
+use crate::replica::connection::state::SharedConnectionState;
+use crate::replica::disk::io::{Pending, Ticketed};
+use crate::replica::event::Event;
+use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
+use crate::replica::lease::state::LeaseState;
+use crate::replica::output::Output;
+use crate::replica::peer::Peer;
+use crate::replica::random::Random;
+use crate::replica::receiver::state::ReceiverState;
+use crate::replica::request::state::RequestState;
+use crate::replica::resync::state::ResyncState;
+use crate::replica::settings::{PEERS_MAX, Settings};
+use crate::replica::split_brain::state::SplitBrainState;
+use crate::replica::verify::state::VerifyState;
+use crate::replica::volume::{Owner, Volume};
 
 /// A replicated resource on this node.
 #[derive(Debug)]
@@ -88,59 +93,24 @@ pub struct Resource {
     suspended: bool,
     /// I/O frozen because no copy of the data can be reached.
     suspended_no_data: bool,
-    /// Set after this Primary has disconnected from a peer with the data, and expects to reconnect soon.
-    rejoin: Option<connection::rejoin::Rejoin>,
     /// True while `Down` runs: no new connection or request is accepted.
     going_down: bool,
     volumes: IndexVec<VolumeIndex, Volume>,
     peers: IndexVec<PeerIndex, Peer>,
-    /// Application write requests in progress, each split into pieces.
-    requests: Slab<request::Parent>,
-    /// Pieces of writes of applications, until the peer has confirmed their epoch.
-    writes: KeyedSlab<WriteKey, request::Write>,
-    reads: Slab<request::read::Read>,
-    late_reads: Vec<request::read::LateRead>,
-    peer_writes: KeyedSlab<PeerWriteKey, receiver::peer_write::PeerWrite>,
-    peer_reads: Slab<receiver::peer_read::PeerRead>,
-    resync_reads: Slab<resync::source::SourceRead>,
-    resync_writes: Slab<resync::target::TargetWrite>,
-    /// The number of handler runs requested so far, from which their IDs are taken.
-    handlers_run: u64,
-    /// The blocks that an online verify is comparing.
-    comparisons: Slab<verify::comparison::Comparison>,
-    /// Blocks on their way through an online repair.
-    repair_runs: Slab<verify::repair_run::Run>,
-    /// The number of resyncs started so far.
-    resyncs: u64,
     /// The disk operations in flight, by ticket.
     pending: Slab<Ticketed>,
-    /// The snapshot store operations in flight, by ticket.
-    stores: Slab<split_brain::snapshot::StorePending>,
-    undo_reads: Slab<split_brain::snapshot_read::UndoRead>,
     commands: Commands,
-    door: Door,
-    /// True if the cluster manager was notified that the local disk lacks writes, and has not yet removed it from the
-    /// in-sync set.
-    own_loss_told: bool,
-    /// The cluster manager's data about each peer. Empty until `Event::Acquainted`.
-    expected: Vec<Expectation>,
-    /// Whether the local replica is in the in-sync set. `None` until the cluster manager has said.
-    is_counted: Option<bool>,
-    nbd_port: connection::nbd_port::NbdPort,
-    /// Replies that wait for the lease to be renewed.
-    held_replies: Vec<(RequestId, Result<Vec<Bytes>, RequestError>)>,
     random: Random,
-    now: Instant,
-    /// Encoded headers; split off packet by packet.
-    out: BytesMut,
     /// Owners whose range lock has been granted, with their volumes. They run at the end of the event.
     ready: VecDeque<(VolumeIndex, Owner)>,
-    /// True if the state changed in a way that needs another pass of `settle`.
-    stirred: bool,
-    /// Deferred peer states from aborted resyncs, still to be applied: volume, peer, state.
-    late_words: VecDeque<(VolumeIndex, PeerIndex, StateWord)>,
-    /// Where actions go while an event is handled.
-    actions: Vec<Action>,
+    out: Output,
+    requests: RequestState,
+    receiver: ReceiverState,
+    resync: ResyncState,
+    verify: VerifyState,
+    split_brain: SplitBrainState,
+    lease: LeaseState,
+    connection: SharedConnectionState,
 }
 
 impl Resource {
@@ -158,50 +128,32 @@ impl Resource {
             role: Role::Secondary,
             suspended: false,
             suspended_no_data: false,
-            rejoin: None,
             going_down: false,
             volumes,
             peers,
-            requests: Slab::new(),
-            writes: KeyedSlab::default(),
-            reads: Slab::new(),
-            late_reads: Vec::new(),
-            peer_writes: KeyedSlab::default(),
-            peer_reads: Slab::new(),
-            resync_reads: Slab::new(),
-            resync_writes: Slab::new(),
-            handlers_run: 0,
-            comparisons: Slab::new(),
-            repair_runs: Slab::new(),
-            resyncs: 0,
             pending: Slab::new(),
-            stores: Slab::new(),
-            undo_reads: Slab::new(),
             commands: Commands::default(),
-            door: Door::new(settings.is_managed),
-            own_loss_told: false,
-            expected: Vec::new(),
-            is_counted: None,
-            nbd_port: connection::nbd_port::NbdPort::default(),
-            held_replies: Vec::new(),
             random: Random::new(settings.seed),
-            now: Instant::default(),
-            out: BytesMut::with_capacity(HEADS_BYTES),
             ready: VecDeque::new(),
-            stirred: false,
-            late_words: VecDeque::new(),
-            actions: Vec::new(),
+            out: Output::new(),
+            requests: RequestState::default(),
+            receiver: ReceiverState::default(),
+            resync: ResyncState::default(),
+            verify: VerifyState::default(),
+            split_brain: SplitBrainState::default(),
+            lease: LeaseState::new(settings.is_managed),
+            connection: SharedConnectionState::default(),
             settings,
         }
     }
 
     /// Handles one event and appends the resulting actions. `now` must have been read after the event was reaped.
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
-        self.now = now;
-        std::mem::swap(&mut self.actions, actions);
+        self.out.now = now;
+        std::mem::swap(&mut self.out.actions, actions);
         self.dispatch(event);
         self.settle();
-        std::mem::swap(&mut self.actions, actions);
+        std::mem::swap(&mut self.out.actions, actions);
     }
 
     fn dispatch(&mut self, event: Event) {
@@ -214,7 +166,9 @@ impl Resource {
             Event::SnapshotFound { volume, found } => self.on_snapshot_found(VolumeIndex(volume), found),
             Event::SnapshotNumbersTaken { volume, last } => self.volumes[VolumeIndex(volume)].snapshots.skip_to(last),
             Event::SnapshotExpired { volume, number } => self.on_snapshot_expired(VolumeIndex(volume), number),
-            Event::GenerationsNoted { volume, began } => self.volumes[VolumeIndex(volume)].generations_began = began,
+            Event::GenerationsNoted { volume, began } => {
+                self.volumes[VolumeIndex(volume)].generations.start_times = began
+            }
             Event::CheckpointsFound { volume, kept } => self.volumes[VolumeIndex(volume)].checkpoints.kept = kept,
             Event::UndoRead { id, volume, range } => self.on_undo_request(id, VolumeIndex(volume), range),
             Event::Dialled { peer, socket } => self.on_dialled(PeerIndex(peer), socket),
@@ -240,8 +194,8 @@ impl Resource {
     /// Starts all work that has become possible, and repeats until nothing changes. Never blocks.
     fn settle(&mut self) {
         loop {
-            let before = self.actions.len();
-            self.stirred = false;
+            let before = self.out.actions.len();
+            self.out.needs_another_pass = false;
             while let Some((volume, owner)) = self.ready.pop_front() {
                 self.run_owner(volume, owner);
             }
@@ -271,7 +225,7 @@ impl Resource {
             }
             self.settle_links();
             self.settle_commands();
-            if self.ready.is_empty() && !self.stirred && self.actions.len() == before {
+            if self.ready.is_empty() && !self.out.needs_another_pass && self.out.actions.len() == before {
                 return;
             }
         }
@@ -316,10 +270,10 @@ impl Resource {
     }
 
     fn ticket(&mut self, pending: Pending) -> Ticket {
-        Ticket(self.pending.insert(Ticketed { pending, since: Some(self.now) }) as u64)
+        Ticket(self.pending.insert(Ticketed { pending, since: Some(self.out.now) }) as u64)
     }
 
     fn log(&mut self, level: LogLevel, sentence: impl Into<String>) {
-        self.actions.push(Action::Log { level, sentence: sentence.into() });
+        self.out.log(level, sentence);
     }
 }

@@ -16,8 +16,9 @@ use crate::model::state::{ConnectionState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::connection::digests::Digests;
-use crate::replica::connection::link::{Connection, Peer, Phase};
+use crate::replica::connection::link::{Connection, Phase};
 use crate::replica::index::PeerIndex;
+use crate::replica::peer::Peer;
 use crate::replica::settings::{PeerSettings, VolumeSettings};
 use crate::wire::auth::Hash;
 use crate::wire::framing::Stream;
@@ -73,7 +74,7 @@ impl Resource {
         if is_same {
             return false;
         }
-        self.peers[peer].has_new_terms = true;
+        self.peers[peer].attempts.has_new_options = true;
         let after = self.own_protocol(peer);
         match &self.peers[peer].connection {
             Connection::Linked(_) if before != after && self.version(peer) >= VERSION_MIN => {
@@ -141,7 +142,7 @@ impl Resource {
     /// Handles P_PROTOCOL_UPDATE: the peer's new options apply to everything it sends from here on.
     pub(in crate::replica) fn on_protocol_update(&mut self, peer: PeerIndex, theirs: Protocol) {
         let digest = Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes);
-        self.peers[peer].has_new_terms = true;
+        self.peers[peer].attempts.has_new_options = true;
         let Some(link) = self.peers[peer].link_mut() else { return };
         link.data_reader.set_digest_bytes(digest);
         // Fields that only matter during the handshake keep their original values.
@@ -158,7 +159,7 @@ impl Resource {
     /// other node is probably about to be adjusted.
     pub(in crate::replica) fn refuse_terms(&mut self, peer: PeerIndex, reason: &str) {
         self.stand_alone(peer, reason);
-        if !self.peers[peer].has_new_terms || self.going_down {
+        if !self.peers[peer].attempts.has_new_options || self.going_down {
             return;
         }
         let pause = self.peers[peer].settings.connect_interval;

@@ -8,7 +8,6 @@ use crate::generation;
 use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
-use crate::replica::action::Action;
 use crate::replica::connection::digests::Digests;
 use crate::replica::connection::link::Connection;
 use crate::replica::disk::metadata_writer::Then;
@@ -25,6 +24,8 @@ use crate::wire::packet::UuidFlags;
 /// Admin commands that still await their reply.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Commands {
+    /// The number of handler runs requested so far, from which their IDs are taken.
+    pub(super) handlers_run: u64,
     pub(in crate::replica) promotion: Option<Promotion>,
     pub(in crate::replica) rejudge_promotion: bool,
     /// The demotion that waits for I/O in flight to finish.
@@ -86,7 +87,7 @@ impl Commands {
 
 impl Resource {
     pub(in crate::replica) fn answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
-        self.actions.push(Action::Answer { id, result });
+        self.out.answer(id, result);
     }
 
     pub(in crate::replica) fn on_command(&mut self, id: CommandId, command: Command) {
@@ -159,9 +160,9 @@ impl Resource {
             ));
         }
         for peer in idle {
-            self.peers[peer].discard_my_data = discard_my_data;
-            self.peers[peer].without_undo = without_undo;
-            (self.peers[peer].reason, self.peers[peer].last_loss) = (None, None);
+            self.peers[peer].split_brain.discard_my_data = discard_my_data;
+            self.peers[peer].split_brain.without_undo = without_undo;
+            (self.peers[peer].attempts.reason, self.peers[peer].attempts.last_loss) = (None, None);
             self.start_connecting(peer, std::time::Duration::ZERO);
         }
         Ok(())
@@ -226,14 +227,14 @@ impl Resource {
 
     fn leave(&mut self, peer: PeerIndex) {
         self.end_link(peer, ConnectionState::Disconnecting);
-        self.peers[peer].reason = Some("disconnected by the operator".into());
+        self.peers[peer].attempts.reason = Some("disconnected by the operator".into());
     }
 
     pub(in crate::replica) fn detach(&mut self, id: CommandId, volume: VolumeIndex, force: bool) {
         if let Err(refusal) = self.refuse_without_disk(volume) {
             return self.answer(id, Err(refusal));
         }
-        if !force && self.volumes[volume].attach.is_some() {
+        if !force && self.volumes[volume].backing.attach.is_some() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "the disk is being attached; try again");
             return self.answer(id, Err(refusal));
         }
@@ -416,7 +417,7 @@ impl Resource {
             let refusal = Refusal::state(StateRefusal::PrimaryNop, sentence);
             return Err(Refusal { next: Some("quorum status".into()), ..refusal });
         }
-        if !suspended && self.door.is_frozen() {
+        if !suspended && self.lease.gate.is_frozen() {
             self.peers.indices().for_each(|peer| self.end_silent_handshake(peer));
             if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
                 // Resuming would start a new generation while the handshake is comparing generations.
@@ -464,6 +465,7 @@ impl Resource {
                 self.forget_peer_disk(volume);
                 // A copy of the disk taken after the reply may read these blocks before they are written.
                 let running = self
+                    .requests
                     .writes
                     .iter()
                     .filter(|(_, it)| it.volume == volume && it.local == crate::replica::request::Local::Running);
@@ -475,7 +477,7 @@ impl Resource {
             if skip {
                 self.send_uuids_with(volume, peer, UuidFlags::SKIP_INITIAL_SYNC);
                 self.change_fact(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
-                self.peers[peer].volumes[volume].declared_equal = true;
+                self.peers[peer].volumes[volume].handshake.declared_equal = true;
             }
         }
         self.after_superblock(volume, Then::Answer(id));
@@ -484,7 +486,7 @@ impl Resource {
     fn begin_down(&mut self, id: CommandId) {
         // The manager has already demoted this node. Any remaining client belongs to a tenure that has ended.
         let has_stepped_down =
-            self.door.is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
+            self.lease.gate.is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
         if let Some(refusal) = self.refuse_while_open().filter(|_| !has_stepped_down) {
             return self.answer(id, Err(refusal));
         }
@@ -577,7 +579,7 @@ impl Resource {
         if !std::mem::replace(&mut self.commands.parting_asked, true) {
             self.ask_to_leave(peer, Leaving::OutdatesUs, CommandId::OF_THE_MACHINE);
         }
-        self.peers[peer].request.is_some()
+        self.peers[peer].changes.request.is_some()
     }
 
     /// Advances `down`: demotes, disconnects, then detaches, as each step becomes possible.

@@ -93,23 +93,23 @@ impl Resource {
     ) -> Option<HandlerId> {
         let (volume, peer) = (volume.map(|volume| volume.0), peer.map(|peer| peer.0));
         if !self.has_handler(handler) {
-            self.actions.push(Action::MissHandler { handler, volume, peer });
+            self.out.actions.push(Action::MissHandler { handler, volume, peer });
             return None;
         }
-        self.handlers_run += 1;
-        let id = HandlerId(self.handlers_run);
-        self.actions.push(Action::RunHandler { id, handler, volume, peer });
+        self.commands.handlers_run += 1;
+        let id = HandlerId(self.commands.handlers_run);
+        self.out.actions.push(Action::RunHandler { id, handler, volume, peer });
         Some(id)
     }
 
     /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
     pub(in crate::replica) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
         for peer in self.peers.indices() {
-            if self.peers[peer].fence == Some(id) {
+            if self.peers[peer].changes.fence == Some(id) {
                 return self.on_fence_ended(peer, exit);
             }
             for volume in self.volumes.indices() {
-                match self.peers[peer].volumes[volume].before_resync {
+                match self.peers[peer].volumes[volume].resync.before_handler {
                     BeforeResync::Running(asked, handler) if asked == id => {
                         return self.on_before_resync_ended(volume, peer, handler, exit);
                     }
@@ -128,7 +128,7 @@ impl Resource {
     ) -> bool {
         let may = self.lets_resync_begin(volume, peer, handler);
         if may {
-            self.peers[peer].volumes[volume].before_resync = BeforeResync::Unasked;
+            self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Unasked;
         }
         may
     }
@@ -141,16 +141,16 @@ impl Resource {
         peer: PeerIndex,
         handler: Handler,
     ) -> bool {
-        match self.peers[peer].volumes[volume].before_resync {
+        match self.peers[peer].volumes[volume].resync.before_handler {
             BeforeResync::Passed => true,
             BeforeResync::Running(..) => false,
             BeforeResync::Unasked => match self.run_handler(handler, Some(volume), Some(peer)) {
                 None => {
-                    self.peers[peer].volumes[volume].before_resync = BeforeResync::Passed;
+                    self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Passed;
                     true
                 }
                 Some(id) => {
-                    self.peers[peer].volumes[volume].before_resync = BeforeResync::Running(id, handler);
+                    self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Running(id, handler);
                     false
                 }
             },
@@ -161,11 +161,11 @@ impl Resource {
         // DRBD's old tools exit with 3 for a handler that they do not know.
         let passes = exit == Some(0) || (handler == Handler::BeforeResyncSource && exit == Some(3));
         if !passes {
-            self.peers[peer].volumes[volume].before_resync = BeforeResync::Unasked;
+            self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Unasked;
             let sentence = format!("{} handler {}, dropping connection", handler.name(), exit_words(exit));
             return self.stand_alone(peer, &sentence);
         }
-        self.peers[peer].volumes[volume].before_resync = BeforeResync::Passed;
+        self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Passed;
         self.log(LogLevel::Debug, format!("{} handler {}", handler.name(), exit_words(exit)));
         match handler {
             Handler::BeforeResyncTarget if self.view(volume, peer).conn == ConnectionState::WfBitMapT => {

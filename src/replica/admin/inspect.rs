@@ -52,7 +52,7 @@ impl Resource {
     #[must_use]
     pub fn expects(&self, peer: usize) -> bool {
         let peer = PeerIndex(peer);
-        self.peers[peer].listens || !matches!(self.peers[peer].connection, Connection::Off)
+        self.peers[peer].split_brain.is_listening || !matches!(self.peers[peer].connection, Connection::Off)
     }
 
     /// The resource's name.
@@ -103,9 +103,9 @@ impl Resource {
             device_sectors: state.device_sectors,
             bitmap: disk.map(|disk| &disk.bitmap),
             slot: disk.map_or(0, |disk| disk.slot(node)),
-            writes_running: state.writes_running,
-            writes_kept: self.count_of_volume(&self.writes, |key| self.writes[key].volume == volume),
-            peer_writes: self.count_of_volume(&self.peer_writes, |key| self.peer_write_volume(key) == volume),
+            writes_running: state.requests.writes_running,
+            writes_kept: self.count_of_volume(&self.requests.writes, |key| self.requests.writes[key].volume == volume),
+            peer_writes: self.count_of_volume(&self.receiver.writes, |key| self.peer_write_volume(key) == volume),
             pinned: disk.map_or(0, |disk| disk.log.pinned_count()),
             disk_operations: state.in_flight,
         }

@@ -46,7 +46,7 @@ impl Resource {
             sectors: volume.device_sectors,
             is_suspended: self.suspended,
             is_split_brain: self.split_brain(index.0).is_some(),
-            verified: self.peers.sole_peer().and_then(|peer| peer.volumes[index].verified),
+            verified: self.peers.sole_peer().and_then(|peer| peer.volumes[index].verify.completed_at),
         })
     }
 
@@ -61,9 +61,9 @@ impl Resource {
             suspended: Suspended {
                 user: self.suspended,
                 no_data: self.suspended_no_data,
-                fencing: self.door.is_frozen(),
+                fencing: self.lease.gate.is_frozen(),
             },
-            is_granted: self.door.is_managed(),
+            is_granted: self.lease.gate.is_managed(),
             write_ordering: if self.volumes.iter().all(|volume| volume.settings.disk_flushes) {
                 "flush"
             } else {
@@ -83,12 +83,12 @@ impl Resource {
             verified_ago_s: self
                 .peers
                 .iter()
-                .find_map(|peer| peer.volumes[volume].verified)
+                .find_map(|peer| peer.volumes[volume].verify.completed_at)
                 .map(|at| now.since(at).as_secs()),
             map: self.map(volume).unwrap_or_default(),
         };
         Vitals {
-            lacks_lease: self.door.is_lapsed(now) || self.door.is_over(),
+            lacks_lease: self.lease.gate.is_lapsed(now) || self.lease.gate.is_over(),
             has_fencing: self.peers.iter().all(|peer| peer.settings.fencing != Fencing::DontCare),
             volumes: self.volumes.indices().map(of_volume).collect(),
             ..Vitals::default()
@@ -124,7 +124,7 @@ impl Resource {
             open: state.openers > 0,
             nbd: Vec::new(),
             backing_dev: state.settings.backing_device.clone().filter(|_| state.disk.is_some()),
-            reason: state.dropped_because.clone().filter(|_| state.disk_state <= DiskState::Failed),
+            reason: state.backing.detach_reason.clone().filter(|_| state.disk_state <= DiskState::Failed),
         }
     }
 
@@ -137,15 +137,16 @@ impl Resource {
     /// The number of application requests without a reply: blocked, reading, flushing or writing.
     fn upper_pending(&self, volume: VolumeIndex) -> u64 {
         let state = &self.volumes[volume];
-        let writes = self.writes.iter().filter(|(_, write)| write.volume == volume && !write.completed);
+        let writes = self.requests.writes.iter().filter(|(_, write)| write.volume == volume && !write.completed);
         let writing: BTreeSet<usize> = writes.map(|(_, write)| write.parent).collect();
-        (state.blocked.len() + self.reads_pending(volume) + state.flushes.len() + writing.len()) as u64
+        (state.requests.blocked.len() + self.reads_pending(volume) + state.requests.flushes.len() + writing.len())
+            as u64
     }
 
     fn peer_status(&self, peer: PeerIndex, now: Instant) -> PeerStatus {
         let state = &self.peers[peer];
         let connection = self.volumes.indices().map(|volume| self.view(volume, peer).conn).min().unwrap_or(state.conn);
-        let writes = self.writes.iter().filter(|(_, write)| write.epoch[peer].is_some());
+        let writes = self.requests.writes.iter().filter(|(_, write)| write.epoch[peer].is_some());
         let resync = self
             .volumes
             .indices()
@@ -165,9 +166,13 @@ impl Resource {
             congested: self.backlog(peer) > CONGESTED_BYTES || is_ahead,
             ap_in_flight: writes.map(|(_, write)| write.range.sectors).sum(),
             rs_in_flight: resync,
-            epochs: (state.log.len() + state.receive.open_epochs()) as u64,
-            reason: state.reason.clone(),
-            away_ms: state.last_seen.filter(|_| state.link().is_none()).map(|seen| now.since(seen).as_millis() as u64),
+            epochs: (state.log.len() + state.receiver.epochs.open_epochs()) as u64,
+            reason: state.attempts.reason.clone(),
+            away_ms: state
+                .attempts
+                .last_seen
+                .filter(|_| state.link().is_none())
+                .map(|seen| now.since(seen).as_millis() as u64),
             path: None,
             volumes: self.volumes.indices().map(|volume| self.peer_volume_status(volume, peer, now)).collect(),
         }
@@ -175,7 +180,7 @@ impl Resource {
 
     /// The number of ranges and of sectors that this resync target has requested and not received.
     fn target_asked(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
-        match self.peers[peer].volumes[volume].resync.as_ref().map(|resync| &resync.side) {
+        match self.peers[peer].volumes[volume].resync.running.as_ref().map(|resync| &resync.side) {
             Some(Side::Target(target)) => {
                 let sent = target.asked.values().filter(|asked| asked.sent.is_some());
                 sent.fold((0, 0), |(ranges, sectors), asked| (ranges + 1, sectors + asked.range.sectors))
@@ -194,14 +199,22 @@ impl Resource {
             number: self.volumes[volume].settings.number.0,
             replication: view.conn,
             peer_disk: view.pdsk,
-            parting: if view.pdsk == DiskState::Outdated { Parting::PeerOutdated } else { state.parting },
+            parting: if view.pdsk == DiskState::Outdated {
+                Parting::PeerOutdated
+            } else {
+                state.handshake.last_shutdown
+            },
             resync_suspended: ResyncSuspended { user: view.user_isp, peer: view.peer_isp, dependency: view.aftr_isp },
-            received_kib: state.sectors_received / 2,
-            sent_kib: state.sectors_sent / 2,
+            received_kib: state.counters.sectors_received / 2,
+            sent_kib: state.counters.sectors_sent / 2,
             out_of_sync_kib: self.bits_left(volume, peer) * BLOCK_KIB,
-            pending: state.pending_acks + self.remote_pieces(volume, peer) + resyncing.0 + resyncing.1 + comparing,
-            unacked: state.unacked + self.peer_reads(volume, peer) + answering,
-            sync: match (&state.resync, &state.verify) {
+            pending: state.counters.pending_acks
+                + self.remote_pieces(volume, peer)
+                + resyncing.0
+                + resyncing.1
+                + comparing,
+            unacked: state.counters.unacked + self.peer_reads(volume, peer) + answering,
+            sync: match (&state.resync.running, &state.verify.running) {
                 (_, Some(verify)) => Some(verify_status(now, verify)),
                 // A resync whose source has gone Ahead makes no progress, so none is shown.
                 (Some(_), None) if view.conn == ConnectionState::Behind => None,

@@ -24,7 +24,7 @@ impl Resource {
     fn refused_peer_attach(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Explanation> {
         let view = self.view(volume, peer);
         let is_diskless = view.conn >= ConnectionState::Connected && view.pdsk <= DiskState::Failed;
-        let reason = self.peers[peer].volumes[volume].refused_attach.filter(|_| is_diskless)?;
+        let reason = self.peers[peer].volumes[volume].handshake.refused_attach.filter(|_| is_diskless)?;
         let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
         let number = self.volumes[volume].settings.number;
         Some(Explanation {
@@ -39,14 +39,14 @@ impl Resource {
         let (state, at) = (self.view(volume, peer).conn, &self.peers[peer].volumes[volume]);
         let is_starting =
             matches!(state, C::StartingSyncS | C::StartingSyncT | C::WfBitMapS | C::WfBitMapT | C::WfSyncUuid);
-        if !is_starting || now.since(at.exchange_progress) < STALLED_AFTER {
+        if !is_starting || now.since(at.resync.exchange_progress) < STALLED_AFTER {
             return None;
         }
         let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
         let (number, on_disk) = (self.volumes[volume].settings.number, self.volumes[volume].in_flight);
-        let cause = if matches!(at.before_resync, BeforeResync::Running(..)) {
+        let cause = if matches!(at.resync.before_handler, BeforeResync::Running(..)) {
             "the before-resync handler on this node is still running".to_owned()
-        } else if at.keeps_first && state == C::WfBitMapT {
+        } else if at.split_brain.needs_snapshot && state == C::WfBitMapT {
             "this node is still saving the blocks that the resync will overwrite".to_owned()
         } else if on_disk > 0 {
             format!("the local disk has not completed {on_disk} requests")

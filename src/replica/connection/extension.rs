@@ -22,10 +22,10 @@ impl Resource {
 
     pub(in crate::replica) fn send_extension(&mut self, volume: VolumeIndex, peer: PeerIndex, message: &Extension) {
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
-        let payload = message.encode(link.version, self.volumes[volume].settings.number, &mut self.out);
-        let head = self.out.split().freeze();
+        let payload = message.encode(link.version, self.volumes[volume].settings.number, &mut self.out.heads);
+        let head = self.out.heads.split().freeze();
         if link.data_queued == link.data_sent {
-            link.data_progress = self.now;
+            link.data_progress = self.out.now;
         }
         let bytes = (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
         link.data_queued += bytes;
@@ -33,7 +33,7 @@ impl Resource {
             link.replies.push_back((link.data_queued, bytes));
             link.reply_bytes += bytes;
         }
-        self.actions.push(Action::Send { socket: link.data, head, payload });
+        self.out.actions.push(Action::Send { socket: link.data, head, payload });
     }
 
     /// Handles the packet whose body the data stream's reader has just retained.

@@ -15,9 +15,9 @@ use super::link::Phase;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::disk::attached::Disk;
 use crate::replica::disk::resize::stricter;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::volume::Disk;
 use crate::wire::auth::{Hash, equal};
 use crate::wire::framing::{Features, PROTOCOL_MIN, Stream};
 use crate::wire::packet::{AfterSplitBrain, ConnectionFeatures, Packet, Protocol, QueueLimits, Sizes};
@@ -37,7 +37,7 @@ const fn request_bytes_max(version: u32) -> u32 {
 impl Resource {
     pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
         let protocol_max = self.peers[peer].settings.version_max;
-        let managed = if self.door.is_managed() { Features::GRANTS } else { Features::NONE };
+        let managed = if self.lease.gate.is_managed() { Features::GRANTS } else { Features::NONE };
         let packed = if self.peers[peer].settings.compresses_resync { Features::LZ4 } else { Features::NONE };
         ConnectionFeatures {
             protocol_min: PROTOCOL_MIN,
@@ -180,7 +180,7 @@ impl Resource {
             after_sb_0pri,
             after_sb_1pri,
             after_sb_2pri,
-            discard_my_data: self.peers[peer].discard_my_data,
+            discard_my_data: self.peers[peer].split_brain.discard_my_data,
             dry_run: false,
             word: self.own_word(peer),
             allow_two_primaries: settings.allow_two_primaries,
@@ -221,7 +221,7 @@ impl Resource {
         let is_member = link.features.contains(Features::GRANTS);
         link.phase = if is_member { Phase::Introduction } else { Phase::Up };
         // The peer now reports its own state, so the result of a running `fence-peer` no longer applies.
-        self.peers[peer].fence = None;
+        self.peers[peer].changes.fence = None;
         if !is_member {
             self.on_introduction(peer, None);
         }
@@ -251,14 +251,14 @@ impl Resource {
         });
         let sizes = Sizes {
             d_size,
-            u_size: state.user_sectors,
+            u_size: state.backing.user_sectors,
             c_size: c_size.unwrap_or(state.device_sectors),
             max_bio_size: request_bytes_max(version),
             queue_order: 0,
             flags,
             limits,
         };
-        self.peers[peer].volumes[volume].told_room = d_size;
+        self.peers[peer].volumes[volume].connection.sent_capacity = d_size;
         self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));
     }
 
@@ -274,8 +274,8 @@ impl Resource {
         }
         let ours = request_bytes_max(self.version(peer));
         let most = theirs.max_bio_size.clamp(4096, ours);
-        self.peers[peer].volumes[volume].max_request_bytes = most;
-        let last = self.peers[peer].volumes[volume].sizes.replace(theirs.clone());
+        self.peers[peer].volumes[volume].connection.max_request_bytes = most;
+        let last = self.peers[peer].volumes[volume].connection.sizes.replace(theirs.clone());
         let first = last.is_none();
         let connected = self.view(volume, peer).conn >= ConnectionState::Connected;
         let state = &self.volumes[volume];
@@ -294,13 +294,13 @@ impl Resource {
             return self.on_new_sizes(volume, peer, &theirs);
         }
         // Both nodes must use the same numbers, and a metadata move may have added room since the size was sent.
-        let own = stricter(disk.room(), self.peers[peer].volumes[volume].told_room);
-        let user = stricter(state.user_sectors, theirs.u_size);
+        let own = stricter(disk.room(), self.peers[peer].volumes[volume].connection.sent_capacity);
+        let user = stricter(state.backing.user_sectors, theirs.u_size);
         let both = if theirs.d_size == 0 { state.device_sectors.min(own) } else { own.min(theirs.d_size) };
         let size = stricter(both, user);
         let valuable = state.disk_state >= DiskState::Outdated;
         // The local operator requested this shrink, and the peer has performed it.
-        let is_wanted = state.unanswered_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);
+        let is_wanted = state.backing.unanswered_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);
         if valuable && size < state.device_sectors && !is_wanted {
             let reason = format!("The peer's disk size is too small! ({size} < {} sectors)", state.device_sectors);
             self.note_mismatch_with_peer(volume);
@@ -314,8 +314,8 @@ impl Resource {
         if valuable && !first {
             return;
         }
-        self.volumes[volume].user_sectors = user;
-        self.volumes[volume].unanswered_shrink = None;
+        self.volumes[volume].backing.user_sectors = user;
+        self.volumes[volume].backing.unanswered_shrink = None;
         self.set_size(volume, size, true);
     }
 

@@ -54,15 +54,15 @@ impl Resource {
     /// The time after which a volume that the peer has not announced counts as not configured there.
     fn volumes_deadline(&self, peer: PeerIndex, link: &Link) -> Option<Instant> {
         let at = self.patience_ends(peer, link);
-        let waits = |volume: VolumeIndex| self.peers[peer].volumes[volume].sizes.is_none();
-        (at > self.now && matches!(link.phase, Phase::Up) && self.volumes.indices().any(waits)).then_some(at)
+        let waits = |volume: VolumeIndex| self.peers[peer].volumes[volume].connection.sizes.is_none();
+        (at > self.out.now && matches!(link.phase, Phase::Up) && self.volumes.indices().any(waits)).then_some(at)
     }
 
     /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
     pub(in crate::replica) fn is_unknown_to_peer(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.peers[peer].link().is_some_and(|link| {
-            let silent = self.peers[peer].volumes[volume].sizes.is_none();
-            silent && matches!(link.phase, Phase::Up) && self.patience_ends(peer, link) <= self.now
+            let silent = self.peers[peer].volumes[volume].connection.sizes.is_none();
+            silent && matches!(link.phase, Phase::Up) && self.patience_ends(peer, link) <= self.out.now
         })
     }
 
@@ -124,7 +124,7 @@ impl Resource {
     }
 
     fn on_link_timer(&mut self, peer: PeerIndex) {
-        let now = self.now;
+        let now = self.out.now;
         let link = self.peers[peer].link().expect("the caller has seen it");
         if self.handshake_deadline(peer, link).is_some_and(|at| at <= now) {
             return self.lose_connection(peer, ConnectionState::Timeout, "the handshake timed out");
@@ -163,7 +163,7 @@ impl Resource {
 
     /// Sends a keepalive ping and starts its timeout.
     pub(in crate::replica) fn ping(&mut self, peer: PeerIndex) {
-        let now = self.now;
+        let now = self.out.now;
         if let Some(link) = self.peers[peer].link_mut() {
             link.ping_sent = Some(now);
             self.numbered_ping(peer);

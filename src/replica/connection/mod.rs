@@ -10,6 +10,7 @@ pub(super) mod link;
 pub(super) mod nbd_port;
 pub(super) mod packet;
 pub(super) mod rejoin;
+pub(super) mod state;
 pub(super) mod sync_parameters;
 
 use std::time::Duration;
@@ -20,12 +21,12 @@ use super::Resource;
 use super::action::{Action, Closing, LogLevel};
 use super::receiver::epochs::ReceiveEpochs;
 use super::state::promotion::Promotion;
-use super::volume::Pending;
 use crate::model::ids::{SocketId, VolumeNumber};
 use crate::model::member::Incarnation;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::BLOCK_BYTES;
+use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, Stream};
 use crate::wire::packet::{Packet, Word};
@@ -59,7 +60,7 @@ impl Resource {
     pub(super) fn start_connecting(&mut self, peer: PeerIndex, pause: Duration) {
         let jitter = Duration::from_millis(self.random.next_u64() % 50);
         self.stop_listening(peer);
-        let now = self.now;
+        let now = self.out.now;
         let state = &mut self.peers[peer];
         let pause = if pause.is_zero() { pause } else { pause + jitter };
         let times = state.times();
@@ -71,7 +72,7 @@ impl Resource {
     }
 
     pub(super) fn on_establish_timer(&mut self, peer: PeerIndex) {
-        let now = self.now;
+        let now = self.out.now;
         self.establish(peer, |establish, steps| establish.on_timer(now, steps));
     }
 
@@ -87,7 +88,7 @@ impl Resource {
         // A peer being removed from the in-sync set may reconnect only after that is committed. It then finds a newer
         // generation.
         let is_welcome = !self.awaits_manager() || self.peers[peer].kept.is_some();
-        let drained = drained && is_welcome && !self.door.is_over() && self.can_judge(peer);
+        let drained = drained && is_welcome && !self.lease.gate.is_over() && self.can_judge(peer);
         let Connection::Establishing(establish) = &mut self.peers[peer].connection else { return };
         step(establish, &mut steps);
         // The previous connection's writes must be on disk before a new one compares generations, and nothing that it
@@ -138,14 +139,14 @@ impl Resource {
     pub(super) fn perform_establish(&mut self, peer: PeerIndex, steps: &[Step]) {
         for step in steps {
             match *step {
-                Step::Dial => self.actions.push(Action::Dial { peer: peer.0 }),
-                Step::Close(socket) => self.actions.push(Action::Close { socket, how: Closing::AtOnce }),
+                Step::Dial => self.out.actions.push(Action::Dial { peer: peer.0 }),
+                Step::Close(socket) => self.out.actions.push(Action::Close { socket, how: Closing::AtOnce }),
                 Step::Introduce(socket, stream) => {
                     let packet = if stream == Stream::Data { Packet::InitialData } else { Packet::InitialMeta };
                     let features = Features::default();
-                    packet.encode(PROTOCOL_BEFORE_AGREEMENT, features, VolumeNumber(0), &mut self.out);
-                    let head = self.out.split().freeze();
-                    self.actions.push(Action::Send { socket, head, payload: None });
+                    packet.encode(PROTOCOL_BEFORE_AGREEMENT, features, VolumeNumber(0), &mut self.out.heads);
+                    let head = self.out.heads.split().freeze();
+                    self.out.actions.push(Action::Send { socket, head, payload: None });
                 }
             }
         }
@@ -153,37 +154,37 @@ impl Resource {
 
     pub(super) fn on_dialled(&mut self, peer: PeerIndex, socket: SocketId) {
         if !matches!(self.peers[peer].connection, Connection::Establishing(_)) {
-            self.actions.push(Action::Close { socket, how: Closing::AtOnce });
+            self.out.actions.push(Action::Close { socket, how: Closing::AtOnce });
             return;
         }
-        let now = self.now;
+        let now = self.out.now;
         self.establish(peer, |establish, steps| establish.on_dialled(now, socket, steps));
     }
 
     pub(super) fn on_dial_failed(&mut self, peer: PeerIndex, reason: &str) {
         let jitter = self.random.next_u64();
-        let now = self.now;
+        let now = self.out.now;
         if matches!(self.peers[peer].connection, Connection::Establishing(_)) {
             let state = &mut self.peers[peer];
-            let before = match (&state.turned_away, &state.last_loss) {
+            let before = match (&state.attempts.last_refusal, &state.attempts.last_loss) {
                 (Some(why), _) => format!(" (last incoming connection: {why})"),
                 (None, Some(why)) => format!(" (the last connection ended: {why})"),
                 (None, None) => String::new(),
             };
-            state.reason = Some(format!("cannot reach {}: {reason}{before}", state.settings.name));
+            state.attempts.reason = Some(format!("cannot reach {}: {reason}{before}", state.settings.name));
         }
         self.establish(peer, |establish, _| establish.on_dial_failed(now, jitter));
     }
 
     pub(super) fn on_accepted(&mut self, peer: PeerIndex, socket: SocketId) {
-        if self.peers[peer].listens {
+        if self.peers[peer].split_brain.is_listening {
             return self.give_audience(peer, socket);
         }
         if !matches!(self.peers[peer].connection, Connection::Establishing(_)) {
-            self.actions.push(Action::Close { socket, how: Closing::AtOnce });
+            self.out.actions.push(Action::Close { socket, how: Closing::AtOnce });
             return;
         }
-        let now = self.now;
+        let now = self.out.now;
         self.establish(peer, |establish, steps| establish.on_accepted(now, socket, steps));
     }
 
@@ -193,17 +194,17 @@ impl Resource {
                 Connection::Linked(link)
                     if link.data == socket || Mutant::AcceptOldConnectionBytes.active() && link.meta != socket =>
                 {
-                    link.last_received = self.now;
+                    link.last_received = self.out.now;
                     link.data_reader.push(bytes);
                     return self.read_packets(peer, Stream::Data);
                 }
                 Connection::Linked(link) if link.meta == socket => {
-                    link.last_received = self.now;
+                    link.last_received = self.out.now;
                     link.meta_reader.push(bytes);
                     return self.read_packets(peer, Stream::Meta);
                 }
                 Connection::Establishing(_) => {
-                    let (now, bytes) = (self.now, bytes.clone());
+                    let (now, bytes) = (self.out.now, bytes.clone());
                     self.establish(peer, |establish, steps| establish.on_received(now, socket, bytes, steps));
                 }
                 Connection::Off => self.on_audience_received(peer, socket, &bytes),
@@ -213,14 +214,14 @@ impl Resource {
     }
 
     fn begin_link(&mut self, peer: PeerIndex, pair: Pair) {
-        let now = self.now;
+        let now = self.out.now;
         let state = &mut self.peers[peer];
-        (state.reason, state.turned_away, state.last_loss) = (None, None, None);
-        state.receive = ReceiveEpochs::new();
-        state.flushes_pending = 0;
-        (state.received_bytes, state.serving_bytes) = (0, 0);
-        state.wishes.clear();
-        state.volumes.iter_mut().for_each(link::PeerVolume::forget_connection);
+        (state.attempts.reason, state.attempts.last_refusal, state.attempts.last_loss) = (None, None, None);
+        state.receiver.epochs = ReceiveEpochs::new();
+        state.receiver.flushes_pending = 0;
+        (state.receiver.received_bytes, state.receiver.serving_bytes) = (0, 0);
+        state.receiver.read_queue.clear();
+        state.volumes.iter_mut().for_each(super::peer::PeerVolume::forget_connection);
         state.connection = Connection::Linked(Box::new(Link {
             data: pair.data,
             meta: pair.meta,
@@ -298,12 +299,12 @@ impl Resource {
         let number = self.volumes.get(volume).map_or(VolumeNumber(0), |volume| volume.settings.number);
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
         let number = if link.version < 100 { VolumeNumber(0) } else { number };
-        let payload = packet.encode(link.version, link.features, number, &mut self.out);
-        let head = self.out.split().freeze();
+        let payload = packet.encode(link.version, link.features, number, &mut self.out.heads);
+        let head = self.out.heads.split().freeze();
         let socket = if stream == Stream::Data { link.data } else { link.meta };
         if stream == Stream::Data {
             if link.data_queued == link.data_sent {
-                link.data_progress = self.now;
+                link.data_progress = self.out.now;
             }
             let bytes = (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
             link.data_queued += bytes;
@@ -320,25 +321,25 @@ impl Resource {
         } else {
             link.meta_queued += head.len() as u64;
         }
-        self.actions.push(Action::Send { socket, head, payload });
+        self.out.actions.push(Action::Send { socket, head, payload });
         self.regulate(peer);
     }
 
     /// Queues a packet that belongs to the connection rather than to a volume.
     pub(super) fn send_connection(&mut self, peer: PeerIndex, stream: Stream, packet: &Packet) {
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
-        packet.encode(link.version, link.features, VolumeNumber(0), &mut self.out);
-        let head = self.out.split().freeze();
+        packet.encode(link.version, link.features, VolumeNumber(0), &mut self.out.heads);
+        let head = self.out.heads.split().freeze();
         let socket = if stream == Stream::Data { link.data } else { link.meta };
         if stream == Stream::Data {
             if link.data_queued == link.data_sent {
-                link.data_progress = self.now;
+                link.data_progress = self.out.now;
             }
             link.data_queued += head.len() as u64;
         } else {
             link.meta_queued += head.len() as u64;
         }
-        self.actions.push(Action::Send { socket, head, payload: None });
+        self.out.actions.push(Action::Send { socket, head, payload: None });
     }
 
     /// Bytes queued on the data stream that the socket has not accepted yet.
@@ -349,12 +350,13 @@ impl Resource {
     /// The number of waiting peer packets: first writes and barriers, then read requests.
     fn waiting_packets(&self, peer: PeerIndex) -> [u64; 2] {
         let towards = &self.peers[peer];
-        let held: usize = towards.volumes.iter().map(|volume| volume.sparing.held.len()).sum();
-        [self.peer_writes.len() + towards.receive.barriers(), towards.wishes.len() + held].map(|count| count as u64)
+        let held: usize = towards.volumes.iter().map(|volume| volume.receiver.throttle.held.len()).sum();
+        [self.receiver.writes.len() + towards.receiver.epochs.barriers(), towards.receiver.read_queue.len() + held]
+            .map(|count| count as u64)
     }
 
     fn is_flooded(&self, peer: PeerIndex) -> bool {
-        let is_much = self.peers[peer].received_bytes > FLOOD_BYTES;
+        let is_much = self.peers[peer].receiver.received_bytes > FLOOD_BYTES;
         let are_many = self.waiting_packets(peer).iter().any(|count| *count > FLOOD_PACKETS);
         (is_much || are_many) && self.peers[peer].link().is_some()
     }
@@ -369,10 +371,13 @@ impl Resource {
         // Do not throttle while a source's writes wait for the resync UUID: that packet is behind them in the stream,
         // and writes for other volumes may be in a later epoch.
         let wait_for_name = self.volumes.iter().zip(self.peers[peer].volumes.iter()).any(|(volume, at)| {
-            volume.peer_write_gate == Some(u64::MAX) && at.sync_id.is_none() && !volume.gated_peer_writes.is_empty()
+            volume.receiver.write_gate == Some(u64::MAX)
+                && at.resync.uuid.is_none()
+                && !volume.receiver.gated_writes.is_empty()
         });
         let [unwritten, wishes] = self.waiting_packets(peer);
-        let (received, unwritten) = if wait_for_name { (0, 0) } else { (self.peers[peer].received_bytes, unwritten) };
+        let (received, unwritten) =
+            if wait_for_name { (0, 0) } else { (self.peers[peer].receiver.received_bytes, unwritten) };
         let loads = [(received, writes_max.max(RECEIVED_BYTES_MIN)), (unwritten, UNWRITTEN_MAX), (wishes, WISHES_MAX)];
         let Some(link) = self.peers[peer].link_mut() else { return };
         let share = if link.throttled { 2 } else { 1 };
@@ -382,7 +387,7 @@ impl Resource {
         if stop != throttled {
             link.throttled = stop;
             let socket = link.data;
-            self.actions.push(Action::Throttle { socket, stop });
+            self.out.actions.push(Action::Throttle { socket, stop });
         }
     }
 
@@ -390,7 +395,7 @@ impl Resource {
         if let Some(link) = self.peers.iter_mut().filter_map(|peer| peer.link_mut()).find(|link| link.meta == socket) {
             return link.meta_sent = total;
         }
-        let now = self.now;
+        let now = self.out.now;
         let Some(peer) =
             self.peers.indices().find(|peer| self.peers[*peer].link().is_some_and(|link| link.data == socket))
         else {
@@ -412,7 +417,7 @@ impl Resource {
             handed.push(write);
         }
         for write in handed {
-            if self.writes.contains(write) {
+            if self.requests.writes.contains(write) {
                 self.on_handed_to_socket(write, peer);
             }
         }
@@ -424,7 +429,7 @@ impl Resource {
     }
 
     pub(super) fn on_closed(&mut self, socket: SocketId, reason: &str) {
-        let now = self.now;
+        let now = self.out.now;
         for peer in self.peers.indices() {
             let linked = self.peers[peer].link().filter(|link| link.data == socket || link.meta == socket);
             if let Some(link) = linked {
@@ -449,8 +454,8 @@ impl Resource {
         let level = if state == ConnectionState::TearDown { LogLevel::Info } else { LogLevel::Warn };
         self.log(level, format!("connection to {name}: {reason}"));
         self.end_link(peer, state);
-        self.peers[peer].reason = Some(reason.to_owned());
-        self.peers[peer].last_loss = Some(reason.to_owned());
+        self.peers[peer].attempts.reason = Some(reason.to_owned());
+        self.peers[peer].attempts.last_loss = Some(reason.to_owned());
         if !self.going_down {
             self.start_connecting(peer, RECONNECT_PAUSE);
         } else {
@@ -465,8 +470,8 @@ impl Resource {
         let name = self.peers[peer].settings.name.clone();
         self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
-        self.peers[peer].reason = Some(reason.to_owned());
-        self.peers[peer].last_loss = Some(reason.to_owned());
+        self.peers[peer].attempts.reason = Some(reason.to_owned());
+        self.peers[peer].attempts.last_loss = Some(reason.to_owned());
     }
 
     /// Like `stand_alone`, but keeps reconnecting if the remote end has not authenticated yet, so that an unknown host
@@ -480,7 +485,7 @@ impl Resource {
         });
         self.stand_alone(peer, reason);
         if is_stranger && !self.going_down {
-            self.peers[peer].turned_away = Some(reason.to_owned());
+            self.peers[peer].attempts.last_refusal = Some(reason.to_owned());
             self.start_connecting(peer, self.peers[peer].settings.connect_interval);
         }
     }
@@ -500,7 +505,8 @@ impl Resource {
             for (at, volume) in self.peers[peer].volumes.iter_mut().zip(self.volumes.iter()) {
                 // A connection too short to learn the peer's role changes nothing for writes still awaiting
                 // retransmission.
-                at.wrote_too = writes_too || at.wrote_too && !volume.owed.is_empty();
+                at.requests.peer_was_primary =
+                    writes_too || at.requests.peer_was_primary && !volume.requests.to_retransmit.is_empty();
             }
         }
         let start = self.peers[peer].link().and_then(|link| self.start_in_step(peer, link));
@@ -514,9 +520,9 @@ impl Resource {
             }
             Connection::Linked(link) => {
                 for socket in [link.data, link.meta] {
-                    self.actions.push(Action::Close { socket, how });
+                    self.out.actions.push(Action::Close { socket, how });
                 }
-                self.peers[peer].last_seen = Some(link.last_received);
+                self.peers[peer].attempts.last_seen = Some(link.last_received);
                 // A peer that only reported being StandAlone after a split brain does not count as having been
                 // connected.
                 let was_there = !link.peer_protocol.is_some_and(|theirs| theirs.word == Some(Word::Undecided));
@@ -560,11 +566,11 @@ impl Resource {
             return;
         }
         if let Err(refusal) = self.may_show(volume) {
-            self.volumes[volume].dropped_because = Some(refusal.sentence);
+            self.volumes[volume].backing.detach_reason = Some(refusal.sentence);
             return self.fail_disk(volume);
         }
         let best = if self.is_known_stale(volume) { DiskState::Outdated } else { DiskState::UpToDate };
-        self.set_disk_state(volume, self.volumes[volume].remembered.min(best));
+        self.set_disk_state(volume, self.volumes[volume].backing.metadata_disk_state.min(best));
     }
 
     /// The negotiated protocol version, or the highest supported one without a link.

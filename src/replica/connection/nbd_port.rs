@@ -20,18 +20,20 @@ pub(in crate::replica) struct NbdPort {
 impl Resource {
     /// Sets the offset that the handshake sends. Call it before the first event.
     pub(crate) fn set_nbd_port_offset(&mut self, offset: Option<u32>) {
-        self.nbd_port.own = offset;
+        self.connection.nbd_port.own = offset;
     }
 
     pub(in crate::replica) fn send_nbd_port_offset(&mut self, peer: PeerIndex) {
-        self.nbd_port.peer = None;
-        if let Some(offset) = self.nbd_port.own.filter(|_| self.has_extension(peer) && !self.volumes.is_empty()) {
+        self.connection.nbd_port.peer = None;
+        if let Some(offset) =
+            self.connection.nbd_port.own.filter(|_| self.has_extension(peer) && !self.volumes.is_empty())
+        {
             self.send_extension(VolumeIndex::FIRST, peer, &Extension::NbdPortOffset(offset));
         }
     }
 
     pub(in crate::replica) fn on_nbd_port_offset(&mut self, peer: PeerIndex, offset: u32) {
-        self.nbd_port.peer = Some((peer, offset));
+        self.connection.nbd_port.peer = Some((peer, offset));
         if let Some(Explanation { fact, .. }) = self.nbd_port_mismatch() {
             self.log(LogLevel::Error, fact);
         }
@@ -39,7 +41,8 @@ impl Resource {
 
     /// The warning if the nodes serve this resource on different ports.
     pub(in crate::replica) fn nbd_port_mismatch(&self) -> Option<Explanation> {
-        let (own, (peer, theirs)) = self.nbd_port.own.zip(self.nbd_port.peer).filter(|(own, peer)| *own != peer.1)?;
+        let (own, (peer, theirs)) =
+            self.connection.nbd_port.own.zip(self.connection.nbd_port.peer).filter(|(own, peer)| *own != peer.1)?;
         let name = &self.peers[peer].settings.name;
         Some(Explanation {
             fact: format!(

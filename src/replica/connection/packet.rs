@@ -176,12 +176,12 @@ impl Resource {
     /// Handles the ack of an application write during a resync, which also makes its blocks in sync.
     fn on_write_in_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
-            let range = self.writes[write].range;
-            match self.writes[write].local {
+            let range = self.requests.writes[write].range;
+            match self.requests.writes[write].local {
                 _ if self.view(volume, peer).conn == ConnectionState::Ahead => self.announce_again(volume, peer, range),
                 crate::replica::request::Local::Done => self.clear_bits(volume, peer, range),
                 // Clear the bits once the local write is done too.
-                crate::replica::request::Local::Running => self.writes[write].in_sync_with = Some(peer),
+                crate::replica::request::Local::Running => self.requests.writes[write].in_sync_with = Some(peer),
                 _ => {}
             }
             self.on_net(write, peer, Net::Written);
@@ -196,10 +196,10 @@ impl Resource {
         ack: &BlockAck,
     ) -> Option<WriteKey> {
         let key = WriteKey(usize::try_from(ack.block_id.to_u64()).unwrap_or(usize::MAX));
-        let found = self
-            .writes
-            .get(key)
-            .filter(|write| write.volume == volume && write.range.start == ack.sector && write.epoch[peer].is_some());
+        let found =
+            self.requests.writes.get(key).filter(|write| {
+                write.volume == volume && write.range.start == ack.sector && write.epoch[peer].is_some()
+            });
         if found.is_none() {
             let reason = format!("failed to find request {:#x}, sector {}", ack.block_id.to_u64(), ack.sector);
             self.lose_connection(peer, ConnectionState::ProtocolError, &reason);

@@ -36,8 +36,8 @@ impl Resource {
         if self.role == Role::Primary {
             // If several disks fail at once, the first has already ended the connection.
             let may_have_gone_on =
-                self.may_write_beside(peer) || self.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on);
-            self.rejoin = Some(Rejoin { by: Some(self.now + PATIENCE), may_have_gone_on });
+                self.may_write_beside(peer) || self.connection.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on);
+            self.connection.rejoin = Some(Rejoin { by: Some(self.out.now + PATIENCE), may_have_gone_on });
         }
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
     }
@@ -46,20 +46,20 @@ impl Resource {
     pub(in crate::replica) fn has_gone_on_from(&self, exposed: GenerationId, theirs: &Uuids) -> bool {
         // A source's bitmap UUID is the resync UUID, so its previous generation is in the history.
         let is_parent = exposed.same_as(theirs.bitmap) || exposed.same_as(theirs.history[0]);
-        self.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on) && is_parent
+        self.connection.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on) && is_parent
     }
 
     /// The time at which applications stop waiting for the reconnect.
     pub(in crate::replica) fn rejoin_deadline(&self) -> Option<Instant> {
-        self.rejoin.and_then(|rejoin| rejoin.by)
+        self.connection.rejoin.and_then(|rejoin| rejoin.by)
     }
 
     /// Applies `on-no-data-accessible` to waiting I/O if the peer has not reconnected in time.
     pub(in crate::replica) fn settle_rejoin(&mut self) {
-        if self.rejoin_deadline().is_none_or(|by| by > self.now) {
+        if self.rejoin_deadline().is_none_or(|by| by > self.out.now) {
             return;
         }
-        self.rejoin = self.rejoin.map(|rejoin| Rejoin { by: None, ..rejoin });
+        self.connection.rejoin = self.connection.rejoin.map(|rejoin| Rejoin { by: None, ..rejoin });
         if self.suspended_no_data && !self.settings.suspend_without_data {
             self.suspended_no_data = false;
             self.log(LogLevel::Error, "the disk has failed, and the peer has not come back: I/O fails");

@@ -43,7 +43,7 @@ fn as_told(own: ResyncSettings, theirs: &SyncParam, version: u32) -> ResyncSetti
 impl Resource {
     /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
     pub(in crate::replica) fn resync_settings(&self, volume: VolumeIndex, peer: PeerIndex) -> ResyncSettings {
-        self.peers[peer].volumes[volume].told_resync.unwrap_or(self.volumes[volume].settings.resync)
+        self.peers[peer].volumes[volume].connection.peer_resync_settings.unwrap_or(self.volumes[volume].settings.resync)
     }
 
     pub(in crate::replica) fn own_sync_parameters(&self, volume: VolumeIndex, peer: PeerIndex) -> SyncParam {
@@ -105,11 +105,11 @@ impl Resource {
         let own = self.volumes[volume].settings.resync;
         for peer in self.peers.indices() {
             let state = &mut self.peers[peer].volumes[volume];
-            state.told_resync = None;
-            if let Some(target) = state.resync.as_mut().and_then(crate::replica::resync::Resync::target) {
+            state.connection.peer_resync_settings = None;
+            if let Some(target) = state.resync.running.as_mut().and_then(crate::replica::resync::Resync::target) {
                 target.controller.adopt(own);
             }
-            if let Some(source) = state.verify.as_mut().and_then(crate::replica::verify::Verify::source) {
+            if let Some(source) = state.verify.running.as_mut().and_then(crate::replica::verify::Verify::source) {
                 source.controller.adopt(own);
             }
             if self.view(volume, peer).conn >= ConnectionState::Connected {
@@ -124,11 +124,11 @@ impl Resource {
             return;
         }
         let state = &mut self.peers[peer].volumes[volume];
-        state.told_resync = Some(told);
-        if let Some(target) = state.resync.as_mut().and_then(crate::replica::resync::Resync::target) {
+        state.connection.peer_resync_settings = Some(told);
+        if let Some(target) = state.resync.running.as_mut().and_then(crate::replica::resync::Resync::target) {
             target.controller.adopt(told);
         }
-        if let Some(source) = state.verify.as_mut().and_then(crate::replica::verify::Verify::source) {
+        if let Some(source) = state.verify.running.as_mut().and_then(crate::replica::verify::Verify::source) {
             source.controller.adopt(told);
         }
         let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);

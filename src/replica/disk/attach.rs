@@ -34,9 +34,11 @@ use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::Disk;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::{DeviceFacts, DiskError, RememberedSizes};
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::volume::{Disk, Pending, WRITE_BACK_INTERVAL};
+use crate::replica::volume::WRITE_BACK_INTERVAL;
 
 /// Bitmap bytes read by one operation.
 const BITMAP_READ_BYTES: u64 = 1 << 20;
@@ -89,7 +91,7 @@ pub(in crate::replica) enum Closing {
 
 impl Resource {
     pub(in crate::replica) fn begin_attach(&mut self, command: CommandId, volume: VolumeIndex, facts: DeviceFacts) {
-        if self.volumes[volume].disk_state != DiskState::Diskless || self.volumes[volume].attach.is_some() {
+        if self.volumes[volume].disk_state != DiskState::Diskless || self.volumes[volume].backing.attach.is_some() {
             let refusal = Refusal::configuration(
                 ConfigurationRefusal::AlreadyAttached,
                 format!("volume {} already has a disk", self.volumes[volume].settings.number),
@@ -100,14 +102,14 @@ impl Resource {
         let sizes = places_to_look(self.volumes[volume].settings.placement, facts);
         if sizes.is_empty() {
             let sentence = format!("a device of {} bytes has no room for metadata", facts.metadata_bytes);
-            self.actions.push(Action::ReleaseDisk { volume: volume.0 });
+            self.out.actions.push(Action::ReleaseDisk { volume: volume.0 });
             self.answer(command, Err(Refusal::configuration(ConfigurationRefusal::MetaDiskTooSmall, sentence)));
             return;
         }
         self.set_disk_state(volume, DiskState::Attaching);
-        self.volumes[volume].dropped_because = None;
-        self.volumes[volume].measured = Some(facts);
-        self.volumes[volume].user_sectors = self.volumes[volume].settings.size_sectors;
+        self.volumes[volume].backing.detach_reason = None;
+        self.volumes[volume].backing.measured = Some(facts);
+        self.volumes[volume].backing.user_sectors = self.volumes[volume].settings.size_sectors;
         self.read_superblock(volume, command, facts, sizes, Vec::new());
     }
 
@@ -121,7 +123,8 @@ impl Resource {
     ) {
         let placement = self.volumes[volume].settings.placement;
         let offset = superblock_offset(placement, sizes[0]).expect("only places that there are");
-        self.volumes[volume].attach = Some(Attach { command, facts, stage: Stage::Superblock { sizes, found } });
+        self.volumes[volume].backing.attach =
+            Some(Attach { command, facts, stage: Stage::Superblock { sizes, found } });
         self.read_metadata(volume, offset, METADATA_BLOCK_BYTES as u64);
     }
 
@@ -129,11 +132,11 @@ impl Resource {
         let ticket = self.ticket(Pending::Attach(volume));
         self.volumes[volume].in_flight += 1;
         let operation = DiskOperation::Read { area: Area::Metadata, offset, bytes };
-        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
+        self.out.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
     pub(in crate::replica) fn on_attach_io(&mut self, volume: VolumeIndex, result: Result<Bytes, DiskError>) {
-        let Some(attach) = self.volumes[volume].attach.take() else { return };
+        let Some(attach) = self.volumes[volume].backing.attach.take() else { return };
         match result {
             Ok(bytes) => self.attach_step(volume, attach, bytes),
             Err(error) => {
@@ -152,7 +155,7 @@ impl Resource {
             Stage::Log(superblock, layout) => self.on_log_read(volume, command, facts, *superblock, layout, &bytes),
             Stage::Bitmap { page, replay } => self.on_bitmap_read(volume, command, facts, page, replay, &bytes),
             Stage::Replayed | Stage::LogEmptied => {
-                self.volumes[volume].attach = Some(Attach { command, facts, stage: Stage::LogEmptied });
+                self.volumes[volume].backing.attach = Some(Attach { command, facts, stage: Stage::LogEmptied });
                 self.settle_place(volume);
             }
             Stage::HandshakeEnds => unreachable!("nothing is read any more"),
@@ -206,7 +209,7 @@ impl Resource {
                 let bytes = u64::from(layout.striping.ring_blocks()) * METADATA_BLOCK_BYTES as u64;
                 let offset = layout.activity_log;
                 let stage = Stage::Log(Box::new(superblock), layout);
-                self.volumes[volume].attach = Some(Attach { command, facts, stage });
+                self.volumes[volume].backing.attach = Some(Attach { command, facts, stage });
                 self.read_metadata(volume, offset, bytes);
             }
             Err(SuperblockError::NodeId { configured, found }) => {
@@ -247,7 +250,7 @@ impl Resource {
         let slots = u32::from(self.volumes[volume].settings.al_extents).min(slots_limit(ring_blocks)).max(67);
         superblock.al_nr_extents = slots;
         let state = &mut self.volumes[volume];
-        state.incarnations += 1;
+        state.backing.incarnations += 1;
         let blocks = sectors.div_ceil(BLOCK_SECTORS);
         let crashed = superblock.flags.contains(DeviceFlags::CRASHED_PRIMARY)
             || (superblock.format == Format::V08 && superblock.flags.contains(DeviceFlags::PRIMARY_IND));
@@ -258,7 +261,7 @@ impl Resource {
             writer: MetadataWriter::default(),
             crashed_primary: crashed && !Mutant::IgnoreCrashedPrimary.active(),
             closing: None,
-            incarnation: state.incarnations,
+            incarnation: state.backing.incarnations,
             before_invalidation: None,
             layout,
             superblock,
@@ -285,7 +288,7 @@ impl Resource {
         }
         let count = (pages - page).min((BITMAP_READ_BYTES / METADATA_BLOCK_BYTES as u64) as usize);
         let offset = disk.layout.bitmap_page_offset(page);
-        self.volumes[volume].attach = Some(Attach { command, facts, stage: Stage::Bitmap { page, replay } });
+        self.volumes[volume].backing.attach = Some(Attach { command, facts, stage: Stage::Bitmap { page, replay } });
         self.read_metadata(volume, offset, (count * METADATA_BLOCK_BYTES) as u64);
     }
 
@@ -334,7 +337,7 @@ impl Resource {
         }
         disk.after_pages(Then::ClosePages);
         let stage = if matches!(replay, Replay::Empty) { Stage::LogEmptied } else { Stage::Replayed };
-        self.volumes[volume].attach = Some(Attach { command, facts, stage });
+        self.volumes[volume].backing.attach = Some(Attach { command, facts, stage });
         if let Some(sentence) = sentence {
             self.log(LogLevel::Info, format!("volume {}: {sentence}", self.volumes[volume].settings.number));
         }
@@ -342,7 +345,7 @@ impl Resource {
 
     /// Continues an attach or a clean close after the bitmap pages are written.
     pub(in crate::replica) fn close_with_superblock(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].attach.is_some() {
+        if self.volumes[volume].backing.attach.is_some() {
             return self.claim_disk(volume);
         }
         if !self.writes_late_bits(volume) {
@@ -359,7 +362,7 @@ impl Resource {
         let payload = initialised_block().repeat(disk.layout.striping.ring_blocks() as usize).into();
         let offset = disk.layout.activity_log;
         let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush: true, fua: true };
-        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
+        self.out.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
     /// Writes a superblock that marks the disk as in use and its activity log as obsolete. Otherwise a log torn while
@@ -367,7 +370,7 @@ impl Resource {
     fn claim_disk(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         let disk = state.disk.as_mut().expect("the disk whose log was applied");
-        if state.attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::Replayed)) {
+        if state.backing.attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::Replayed)) {
             disk.superblock.flags.remove(DeviceFlags::PRIMARY_IND);
             disk.superblock.flags.set(DeviceFlags::CRASHED_PRIMARY, disk.crashed_primary);
         }
@@ -377,7 +380,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_disk_claimed(&mut self, volume: VolumeIndex) {
-        match self.volumes[volume].attach.as_ref().map(|attach| &attach.stage) {
+        match self.volumes[volume].backing.attach.as_ref().map(|attach| &attach.stage) {
             Some(Stage::Replayed) => self.empty_log(volume, false),
             _ => self.settle_place(volume),
         }
@@ -386,18 +389,19 @@ impl Resource {
     /// Moves the metadata to the end of the device if necessary, then finishes the attach. The superblock already marks
     /// the disk as in use.
     pub(in crate::replica) fn settle_place(&mut self, volume: VolumeIndex) {
-        let (Some(found), Some(disk)) = (self.volumes[volume].measured, self.volumes[volume].disk.as_ref()) else {
+        let (Some(found), Some(disk)) = (self.volumes[volume].backing.measured, self.volumes[volume].disk.as_ref())
+        else {
             return self.finish_attach(volume);
         };
         let used = disk.facts.data_bytes;
-        if disk.layout.placement != Placement::Internal || self.volumes[volume].attach.is_none() {
+        if disk.layout.placement != Placement::Internal || self.volumes[volume].backing.attach.is_none() {
             return self.finish_attach(volume);
         }
         let here = Some(RememberedSizes::only(found.data_bytes));
         if used != found.data_bytes {
             return match metadata_move::place(disk, found) {
                 Ok(Place::Moves(layout)) => {
-                    self.volumes[volume].measured = Some(DeviceFacts { remembered: here, ..found });
+                    self.volumes[volume].backing.measured = Some(DeviceFacts { remembered: here, ..found });
                     self.begin_move(volume, found, layout);
                 }
                 Ok(Place::Stays(layout)) => {
@@ -416,7 +420,7 @@ impl Resource {
         let old = older.and_then(|older| superblock_offset(Placement::Internal, older));
         let is_free = |at: &u64| *at >= agreed_bytes && *at + METADATA_BLOCK_BYTES as u64 <= disk.layout.bitmap;
         let old = old.filter(is_free);
-        self.volumes[volume].measured = Some(DeviceFacts { remembered: here, ..found });
+        self.volumes[volume].backing.measured = Some(DeviceFacts { remembered: here, ..found });
         match old {
             Some(at) => self.finish_earlier_move(volume, at),
             None => self.remember_place(volume),
@@ -425,22 +429,22 @@ impl Resource {
 
     /// Fails the attach because the metadata cannot move to the end of its device.
     pub(in crate::replica) fn refuse_place(&mut self, volume: VolumeIndex, refusal: Refusal) {
-        if let Some(attach) = self.volumes[volume].attach.take() {
+        if let Some(attach) = self.volumes[volume].backing.attach.take() {
             self.fail_attach(volume, attach.command, refusal);
         }
     }
 
     pub(in crate::replica) fn finish_attach(&mut self, volume: VolumeIndex) {
         // The attach may have failed while the superblock was being written.
-        let Some(mut attach) = self.volumes[volume].attach.take() else { return };
+        let Some(mut attach) = self.volumes[volume].backing.attach.take() else { return };
         // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
-        let has_stragglers = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
+        let has_stragglers = self.receiver.writes.iter().any(|(_, write)| write.volume == volume);
         if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() || has_stragglers {
             attach.stage = Stage::HandshakeEnds;
-            self.volumes[volume].attach = Some(attach);
+            self.volumes[volume].backing.attach = Some(attach);
             return;
         }
-        let now = self.now;
+        let now = self.out.now;
         let disk = self.volumes[volume].disk.as_ref().expect("attached");
         let flags = disk.superblock.flags;
         let from_metadata = match (flags.contains(DeviceFlags::CONSISTENT), flags.contains(DeviceFlags::WAS_UP_TO_DATE))
@@ -448,7 +452,9 @@ impl Resource {
             (false, _) => DiskState::Inconsistent,
             (true, false) => DiskState::Outdated,
             // A diskless Primary compares no generations, and would continue from this disk's old data.
-            (true, true) if self.is_counted == Some(false) && self.role == Role::Secondary => DiskState::Outdated,
+            (true, true) if self.lease.is_in_sync_set == Some(false) && self.role == Role::Secondary => {
+                DiskState::Outdated
+            }
             (true, true) if self.role == Role::Secondary && self.is_known_stale(volume) => {
                 self.log_stale_disk(volume);
                 DiskState::Outdated
@@ -459,9 +465,9 @@ impl Resource {
             (true, true) => DiskState::UpToDate,
         };
         let state = &mut self.volumes[volume];
-        state.remembered = from_metadata;
-        state.may_swap_node_ids = false;
-        state.write_back_at = Some(now + WRITE_BACK_INTERVAL);
+        state.backing.metadata_disk_state = from_metadata;
+        state.backing.may_swap_node_ids = false;
+        state.backing.write_back_at = Some(now + WRITE_BACK_INTERVAL);
         let reachable = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         // The peer's disk, or its record of that disk, decides whether a Consistent one is current.
         let is_asked = from_metadata == DiskState::Consistent && self.is_connected_with_records(volume);
@@ -478,11 +484,11 @@ impl Resource {
             let may_be_done = generation::resync_may_have_ended(&disk.superblock.generations, index);
             let is_alone = self.view(volume, peer).conn < ConnectionState::Connected;
             let at = &mut self.peers[peer].volumes[volume];
-            at.target_may_be_done |= may_be_done;
-            at.may_be_read_there |= is_alone && !self.door.is_managed();
+            at.handshake.target_may_be_done |= may_be_done;
+            at.handshake.peer_may_have_read |= is_alone && !self.lease.gate.is_managed();
         }
         // The handshake must compare the UUIDs that the peer sends in reply to the attach, not earlier ones.
-        self.peers.indices().for_each(|peer| self.peers[peer].volumes[volume].forget_uuids());
+        self.peers.indices().for_each(|peer| self.peers[peer].volumes[volume].handshake.forget_uuids());
         let connected = self.peers.indices().any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
         // A diskless peer compares no generations, and would treat a Negotiating disk as current.
         let is_compared = self.peers.indices().any(|peer| self.view(volume, peer).pdsk > DiskState::Failed);
@@ -498,7 +504,12 @@ impl Resource {
 
     /// Retries an attach that waits in `Stage::HandshakeEnds`. Called at the end of each event.
     pub(in crate::replica) fn settle_attach(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::HandshakeEnds)) {
+        if self.volumes[volume]
+            .backing
+            .attach
+            .as_ref()
+            .is_some_and(|attach| matches!(attach.stage, Stage::HandshakeEnds))
+        {
             self.finish_attach(volume);
         }
     }
@@ -511,10 +522,10 @@ impl Resource {
         }
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
-        let sentence = match state.exposed.same_as(own) {
+        let sentence = match state.generations.exposed.same_as(own) {
             true if self.is_known_stale(volume) => "the peer's disk has newer data than this disk".to_owned(),
             true => "this disk may lack acknowledged writes that only the peer has".to_owned(),
-            false => format!("this disk has generation {own}, but applications saw {}", state.exposed),
+            false => format!("this disk has generation {own}, but applications saw {}", state.generations.exposed),
         };
         let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
         Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, sentence).next(next))
@@ -525,8 +536,9 @@ impl Resource {
     pub(in crate::replica) fn is_passed_by(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
-        let other = !state.exposed.is_none() && !state.exposed.same_as(own);
-        let may_lack = state.left_behind && !self.peers.indices().any(|peer| self.is_proven_current(volume, peer));
+        let other = !state.generations.exposed.is_none() && !state.generations.exposed.same_as(own);
+        let may_lack = state.generations.disk_missed_writes
+            && !self.peers.indices().any(|peer| self.is_proven_current(volume, peer));
         self.role == Role::Primary && (other || may_lack || self.is_known_stale(volume))
     }
 
@@ -577,7 +589,11 @@ impl Resource {
         let own = disk.superblock.effective_size_sectors;
         let sectors = shown.unwrap_or(own);
         fits(sectors, disk.layout.usable_sectors.min(disk.facts.data_bytes / SECTOR_BYTES))?;
-        if sectors < own && state.remembered >= DiskState::Outdated && !data_is_reachable && !is_primary {
+        if sectors < own
+            && state.backing.metadata_disk_state >= DiskState::Outdated
+            && !data_is_reachable
+            && !is_primary
+        {
             if let Some(peer) = self.peers.indices().find(|peer| self.could_grow_there(volume, *peer, own)) {
                 let reason = "an attached disk has grown since the last handshake; negotiating the size again";
                 self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
@@ -596,7 +612,7 @@ impl Resource {
     }
 
     fn could_grow_there(&self, volume: VolumeIndex, peer: PeerIndex, sectors: u64) -> bool {
-        let sizes = self.peers[peer].link().and(self.peers[peer].volumes[volume].sizes.as_ref());
+        let sizes = self.peers[peer].link().and(self.peers[peer].volumes[volume].connection.sizes.as_ref());
         sizes.is_some_and(|sizes| super::resize::stricter(sizes.d_size, sizes.u_size) >= sectors)
     }
 
@@ -616,7 +632,7 @@ impl Resource {
     }
 
     fn fail_attach(&mut self, volume: VolumeIndex, command: CommandId, refusal: Refusal) {
-        self.volumes[volume].attach = None;
+        self.volumes[volume].backing.attach = None;
         self.log(
             LogLevel::Warn,
             format!("volume {}: attach failed: {}", self.volumes[volume].settings.number, refusal.sentence),
@@ -630,7 +646,7 @@ impl Resource {
     pub(in crate::replica) fn begin_close(&mut self, volume: VolumeIndex) {
         // A disk that is still attaching or has failed is released as is. Its log may name extents that are not in the
         // bitmap yet, and failed metadata writes cannot be waited for.
-        let unfinished = self.volumes[volume].attach.take();
+        let unfinished = self.volumes[volume].backing.attach.take();
         let works = self.volumes[volume].disk_state > DiskState::Failed;
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| works && disk.closing.is_none()) {
             disk.closing = Some(Closing::Draining);
@@ -676,7 +692,7 @@ impl Resource {
     /// emptied. If the peer's disk fails before it starts a new generation, both disks later have the same generation,
     /// so this one is flagged as a crashed Primary.
     fn mark_unconfirmed(&mut self, volume: VolumeIndex) {
-        let unconfirmed = self.writes.iter().filter(|(_, write)| write.volume == volume);
+        let unconfirmed = self.requests.writes.iter().filter(|(_, write)| write.volume == volume);
         let ranges: Vec<_> = unconfirmed.map(|(_, write)| write.range).collect();
         for range in ranges {
             self.mark_out_of_sync(volume, range);
@@ -741,11 +757,11 @@ impl Resource {
             }
         }
         state.checkpoints.lose();
-        state.reply_gate = None;
-        state.peer_write_gate = None;
-        state.write_back_at = None;
-        state.measured = None;
-        self.actions.push(Action::ReleaseDisk { volume: volume.0 });
+        state.requests.reply_gate = None;
+        state.receiver.write_gate = None;
+        state.backing.write_back_at = None;
+        state.backing.measured = None;
+        self.out.actions.push(Action::ReleaseDisk { volume: volume.0 });
         self.set_disk_state(volume, DiskState::Diskless);
         self.on_disk_released(volume);
         for then in waiters {

@@ -31,11 +31,11 @@ use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::Disk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::random::Random;
 use crate::replica::receiver::read_queue::SERVING_BYTES_MAX;
 use crate::replica::request::Local;
-use crate::replica::volume::Disk;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{CheckpointWord, Packet, Says};
 
@@ -201,7 +201,7 @@ impl Resource {
             self.volumes[volume].record.note_write();
             self.volumes[volume].store.contents.apply(bytes.start, &operation);
         }
-        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
+        self.out.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
     /// Marks a range (`None`: everything) as changed in all checkpoints. The disks may differ there without any write,
@@ -358,9 +358,12 @@ impl Resource {
             return;
         }
         // A write that is already on this disk may be refused by another Primary and resent later.
-        let own =
-            self.writes.iter().filter(|(_, it)| it.volume == volume && (it.local == Local::Running || !it.completed));
-        let received = self.peer_writes.iter().filter(|(_, it)| it.volume == volume);
+        let own = self
+            .requests
+            .writes
+            .iter()
+            .filter(|(_, it)| it.volume == volume && (it.local == Local::Running || !it.completed));
+        let received = self.receiver.writes.iter().filter(|(_, it)| it.volume == volume);
         let unwritten = own.map(|(_, it)| it.range).chain(received.map(|(_, it)| it.range));
         let ranges: Vec<SectorRange> =
             unwritten.chain(self.out_of_sync_from(volume.0, Sector(0)).into_iter().flatten()).collect();

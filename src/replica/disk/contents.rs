@@ -153,7 +153,7 @@ impl Resource {
     /// The protocol has no way to decline, and the peer may have shrunk already.
     pub(in crate::replica) fn reason_to_refuse_peer_size(&self, volume: VolumeIndex, theirs: &Sizes) -> Option<String> {
         let state = &self.volumes[volume];
-        let is_new_limit = theirs.u_size > 0 && theirs.u_size != state.user_sectors;
+        let is_new_limit = theirs.u_size > 0 && theirs.u_size != state.backing.user_sectors;
         if !is_new_limit || theirs.flags & CONTENTS_CHECKED != 0 || state.disk_state < DiskState::Outdated {
             return None;
         }

@@ -8,12 +8,12 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::Local;
 use crate::replica::resync::Side;
 use crate::replica::settings::OnIoError;
-use crate::replica::volume::Pending;
 
 /// The kind of local disk operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,8 +97,8 @@ impl Resource {
             | Pending::TargetFlush(volume, ..)
             | Pending::SnapshotRead { volume, .. }
             | Pending::SnapshotFlush(volume, _) => *volume,
-            Pending::UndoRead(read, _) => self.undo_reads[*read].volume,
-            Pending::LocalWrite(write) => self.writes[*write].volume,
+            Pending::UndoRead(read, _) => self.split_brain.undo_reads[*read].volume,
+            Pending::LocalWrite(write) => self.requests.writes[*write].volume,
             Pending::LocalRead(key) => self.read_volume(*key),
             Pending::PeerWrite(write) | Pending::ContestFlush(write) => self.peer_write_volume(*write),
             Pending::PeerRead(read) => self.peer_read_volume(*read),
@@ -153,15 +153,15 @@ impl Resource {
     fn doubt_cached_writes(&mut self, volume: VolumeIndex) {
         let is_alone = !self.peers.indices().any(|peer| self.is_good_there(volume, peer));
         let state = &mut self.volumes[volume];
-        if self.role != Role::Primary || state.writes_flushed >= state.writes_cached {
+        if self.role != Role::Primary || state.requests.writes_flushed >= state.requests.writes_cached {
             return;
         }
         if is_alone {
             // Report the loss only once.
-            state.writes_flushed = state.writes_cached;
+            state.requests.writes_flushed = state.requests.writes_cached;
             self.note_missing(volume);
         } else {
-            state.left_behind = true;
+            state.generations.disk_missed_writes = true;
         }
     }
 
@@ -171,7 +171,7 @@ impl Resource {
     fn doubt_unflushed(&mut self, volume: VolumeIndex) -> Vec<PeerIndex> {
         // This disk can no longer justify a reply to these writes. Those that the peer has not confirmed must be
         // retransmitted, even if this disk returns before the connection ends.
-        let cached = self.writes.iter_mut().map(|(_, write)| write);
+        let cached = self.requests.writes.iter_mut().map(|(_, write)| write);
         for write in cached.filter(|write| write.volume == volume && !write.fua) {
             write.local = if write.local == Local::Done { Local::Failed } else { write.local };
         }
@@ -181,8 +181,9 @@ impl Resource {
             disk.writer.may_have_lost = true;
         }
         let sends = |peer: &PeerIndex| {
-            let resync = self.peers[*peer].volumes[volume].resync.as_ref();
-            !self.peers[*peer].receive.is_idle() || resync.is_some_and(|resync| matches!(resync.side, Side::Target(_)))
+            let resync = self.peers[*peer].volumes[volume].resync.running.as_ref();
+            !self.peers[*peer].receiver.epochs.is_idle()
+                || resync.is_some_and(|resync| matches!(resync.side, Side::Target(_)))
         };
         self.peers
             .indices()
@@ -207,13 +208,13 @@ impl Resource {
             OnIoError::PassOn if attempt != Attempt::Read && source => self.fail_disk(volume),
             // The in-sync set has, or may come to have, no other replica. A detached disk can return in its previous
             // state.
-            OnIoError::PassOn if self.door.is_managed() && !alone => self.fail_disk(volume),
+            OnIoError::PassOn if self.lease.gate.is_managed() && !alone => self.fail_disk(volume),
             // Made Inconsistent, this disk would be overwritten by the peer's, which lacks acknowledged writes.
             OnIoError::PassOn if is_current && self.has_left_peer_behind(volume) => self.fail_disk(volume),
             OnIoError::PassOn if is_current && !alone => {
                 self.set_disk_state(volume, DiskState::Inconsistent);
                 // Acknowledge writes that only the peer has once the local superblock says Inconsistent.
-                self.volumes[volume].reply_gate = self.superblock_changed(volume);
+                self.volumes[volume].requests.reply_gate = self.superblock_changed(volume);
             }
             OnIoError::PassOn => {}
         }
@@ -221,7 +222,7 @@ impl Resource {
 
     /// Fails the disk immediately. Operations in flight on it still complete normally.
     pub(in crate::replica) fn fail_disk(&mut self, volume: VolumeIndex) {
-        if let Some(attach) = self.volumes[volume].attach.take() {
+        if let Some(attach) = self.volumes[volume].backing.attach.take() {
             let refusal = crate::replica::admin::refusal::Refusal::configuration(
                 crate::control::refusal::ConfigurationRefusal::MetadataUnreadable,
                 "the disk failed while it was being attached",
@@ -238,19 +239,19 @@ impl Resource {
         let is_new = self.volumes[volume].disk_state != DiskState::Failed;
         // Writes that were acknowledged may be lost with the disk's cache, so their epochs must stay unconfirmed. Failing the writes
         // that still wait for the disk can end such an epoch.
-        let has_open_epoch = |peer: &PeerIndex| (is_new || was_closing) && !self.peers[*peer].receive.is_idle();
+        let has_open_epoch = |peer: &PeerIndex| (is_new || was_closing) && !self.peers[*peer].receiver.epochs.is_idle();
         let unconfirmed: Vec<PeerIndex> = self.peers.indices().filter(has_open_epoch).collect();
-        unconfirmed.iter().for_each(|peer| self.peers[*peer].receive.withhold_acks(true));
+        unconfirmed.iter().for_each(|peer| self.peers[*peer].receiver.epochs.withhold_acks(true));
         if is_new {
             if self.volumes[volume].settings.on_io_error == OnIoError::CallHandler {
                 self.run_handler(Handler::LocalIoError, Some(volume), None);
             }
             self.set_disk_state(volume, DiskState::Failed);
-            self.volumes[volume].reply_gate = None;
+            self.volumes[volume].requests.reply_gate = None;
             self.on_disk_failed(volume);
         }
         for peer in unconfirmed {
-            self.peers[peer].receive.withhold_acks(false);
+            self.peers[peer].receiver.epochs.withhold_acks(false);
             self.part_to_rejoin(peer, "the disk failed with writes from the peer in flight");
         }
         self.release_if_drained(volume);

@@ -34,9 +34,10 @@ use crate::model::units::SECTOR_BYTES;
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::Disk;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::{DeviceFacts, DiskError, RememberedSizes};
 use crate::replica::index::VolumeIndex;
-use crate::replica::volume::{Disk, Pending};
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
 
@@ -149,7 +150,7 @@ impl Resource {
             facts.data_bytes, layout.superblock
         );
         self.log(LogLevel::Info, sentence);
-        self.stirred = true;
+        self.out.needs_another_pass = true;
     }
 
     /// Runs the last steps of a move that a crash interrupted.
@@ -214,7 +215,7 @@ impl Resource {
         // This is not a disk operation, so `disk-timeout` does not apply.
         self.pending[ticket.0 as usize].since = None;
         self.volumes[volume].in_flight += 1;
-        self.actions.push(Action::Remember { volume: volume.0, ticket, sizes });
+        self.out.actions.push(Action::Remember { volume: volume.0, ticket, sizes });
     }
 
     /// Handles the I/O completion of one step of the move.
@@ -342,14 +343,14 @@ impl Resource {
     fn end_move(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.moving = None;
-        self.stirred = true;
+        self.out.needs_another_pass = true;
         self.place_is_settled(volume);
     }
 
     fn move_failed(&mut self, volume: VolumeIndex, error: &DiskError) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.moving = None;
-        self.stirred = true;
+        self.out.needs_another_pass = true;
         let sentence = format!("the metadata was not moved, because its new location cannot be recorded: {error}");
         self.place_is_refused(volume, Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, sentence));
     }

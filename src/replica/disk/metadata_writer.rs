@@ -29,8 +29,10 @@ use crate::model::state::DiskState;
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::disk::attached::Disk;
+use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::volume::{Disk, Pending, WRITE_BACK_INTERVAL};
+use crate::replica::volume::WRITE_BACK_INTERVAL;
 
 /// The most adjacent bitmap pages in one write: 256 KiB, which every disk accepts as one request.
 pub(in crate::replica) const PAGES_PER_WRITE: usize = 64;
@@ -347,7 +349,7 @@ impl Resource {
         self.volumes[volume].in_flight += 1;
         let preflush = stable && !Mutant::MetadataWithoutPreflush.active();
         let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush, fua: stable };
-        self.actions.push(Action::Disk { volume: volume.0, ticket, operation });
+        self.out.actions.push(Action::Disk { volume: volume.0, ticket, operation });
     }
 
     fn begin_superblock(&mut self, volume: VolumeIndex) {
@@ -490,12 +492,12 @@ impl Resource {
 
     /// Writes dirty bitmap pages periodically, so that a crash loses little of a resync's progress.
     pub(in crate::replica) fn on_write_back_timer(&mut self, volume: VolumeIndex) {
-        let now = self.now;
+        let now = self.out.now;
         let state = &mut self.volumes[volume];
-        if state.write_back_at.is_none_or(|at| at > now) {
+        if state.backing.write_back_at.is_none_or(|at| at > now) {
             return;
         }
-        state.write_back_at = Some(now + WRITE_BACK_INTERVAL);
+        state.backing.write_back_at = Some(now + WRITE_BACK_INTERVAL);
         if let Some(disk) = state.usable_disk() {
             let dirty: Vec<usize> = disk.bitmap.dirty_pages().collect();
             disk.writer.pages_wanted.extend(dirty);
@@ -505,7 +507,7 @@ impl Resource {
     /// Updates the superblock's flags from the state and schedules its write. Returns its version, or `None` without a
     /// disk.
     pub(in crate::replica) fn superblock_changed(&mut self, volume: VolumeIndex) -> Option<u64> {
-        self.stirred = true;
+        self.out.needs_another_pass = true;
         let begins = self.refresh_flags(volume);
         let writer = &mut self.volumes[volume].disk.as_mut()?.writer;
         let version = writer.superblock_changed();
@@ -542,7 +544,7 @@ impl Resource {
     }
 
     fn continue_with(&mut self, volume: VolumeIndex, then: Then) {
-        self.stirred = true;
+        self.out.needs_another_pass = true;
         match then {
             Then::Answer(id) => self.answer(id, Ok(())),
             Then::Invalidated(id) => self.after_superblock(volume, Then::Answer(id)),

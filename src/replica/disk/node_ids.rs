@@ -16,7 +16,7 @@ impl Resource {
     /// Lets the next attach of this volume take over a disk that carries the peer's node id.
     pub(crate) fn permit_node_id_swap(&mut self, volume: usize) {
         let volume = VolumeIndex(volume);
-        self.volumes[volume].may_swap_node_ids = true;
+        self.volumes[volume].backing.may_swap_node_ids = true;
     }
 
     /// Renumbers a superblock that has just been read, if that is permitted and needed. The attach writes it back.
@@ -24,7 +24,7 @@ impl Resource {
         let own = self.settings.node_id;
         let [peer] = &self.settings.peers[..] else { return };
         let other = peer.node_id;
-        if !self.volumes[volume].may_swap_node_ids || superblock.node_id != Some(other) {
+        if !self.volumes[volume].backing.may_swap_node_ids || superblock.node_id != Some(other) {
             return;
         }
         superblock.node_id = Some(own);

@@ -25,10 +25,11 @@ use crate::model::units::{BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel};
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::Disk;
 use crate::replica::event::DeviceFacts;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::state::View;
-use crate::replica::volume::{Disk, Volume};
+use crate::replica::volume::Volume;
 use crate::wire::framing::Features;
 use crate::wire::packet::Sizes;
 
@@ -121,7 +122,8 @@ impl Resource {
         if let Err(refusal) = self.may_resize(volume, wanted) {
             return self.answer(id, Err(refusal));
         }
-        self.volumes[volume].resize = Some(Resize { id, wanted, force, stage: Stage::Measuring, limit_before: None });
+        self.volumes[volume].backing.resize =
+            Some(Resize { id, wanted, force, stage: Stage::Measuring, limit_before: None });
         self.measure(volume);
     }
 
@@ -130,10 +132,10 @@ impl Resource {
         let state = &self.volumes[volume];
         let (name, number) = (&self.settings.name, state.settings.number);
         let transient = |sentence: &str| Err(Refusal::state(StateRefusal::InTransientState, sentence));
-        if state.resize.is_some() || state.size_change.is_some() {
+        if state.backing.resize.is_some() || state.backing.size_change.is_some() {
             return transient("another resize is in progress; try again");
         }
-        if state.attach.is_some() || self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
+        if state.backing.attach.is_some() || self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
             return transient("the disk is being attached, or compared with the peer's; try again");
         }
         if !state.has_disk() {
@@ -171,32 +173,32 @@ impl Resource {
     }
 
     fn measure(&mut self, volume: VolumeIndex) {
-        self.actions.push(Action::Measure { volume: volume.0 });
+        self.out.actions.push(Action::Measure { volume: volume.0 });
     }
 
     /// Continues the local operator's resize once the devices are measured and the metadata is in place.
     fn resize_here(&mut self, volume: VolumeIndex) {
-        let Some(Resize { wanted, force, .. }) = self.volumes[volume].resize else { return };
+        let Some(Resize { wanted, force, .. }) = self.volumes[volume].backing.resize else { return };
         // Check again: the state may have changed while the metadata moved.
-        let resize = self.volumes[volume].resize.take();
+        let resize = self.volumes[volume].backing.resize.take();
         let judged = self.may_resize(volume, wanted).and_then(|()| self.target_size(volume, wanted));
         let judged = judged.and_then(|sectors| match force {
             true => Ok(sectors),
             false => self.check_contents_for_resize(volume, sectors).map(|()| sectors),
         });
-        self.volumes[volume].resize = resize;
+        self.volumes[volume].backing.resize = resize;
         let sectors = match judged {
             Ok(sectors) => sectors,
             Err(refusal) => return self.answer_resize(volume, Err(refusal)),
         };
         let peer = self.peers.indices().find(|peer| self.view(volume, *peer).conn == ConnectionState::Connected);
         let state = &mut self.volumes[volume];
-        let limit_before = state.is_shrinking(sectors).then_some(state.user_sectors);
-        if let Some(resize) = state.resize.as_mut() {
+        let limit_before = state.is_shrinking(sectors).then_some(state.backing.user_sectors);
+        if let Some(resize) = state.backing.resize.as_mut() {
             resize.limit_before = limit_before;
         }
-        (state.user_sectors, state.unanswered_shrink) = (wanted.limit(), None);
-        state.limit_before_shrink = None;
+        (state.backing.user_sectors, state.backing.unanswered_shrink) = (wanted.limit(), None);
+        state.backing.limit_before_shrink = None;
         let shrinks_first = self.volumes[volume].is_shrinking(sectors) && self.role == Role::Primary;
         if peer.is_none() || shrinks_first {
             self.set_size(volume, sectors, !wanted.assume_clean);
@@ -253,7 +255,7 @@ impl Resource {
     }
 
     fn set_resize_stage(&mut self, volume: VolumeIndex, stage: Stage) {
-        if let Some(resize) = self.volumes[volume].resize.as_mut() {
+        if let Some(resize) = self.volumes[volume].backing.resize.as_mut() {
             resize.stage = stage;
         }
     }
@@ -261,14 +263,14 @@ impl Resource {
     /// Replies to the resize command once the local size is durable. Both nodes have changed their size by now.
     fn settle_resize(&mut self, volume: VolumeIndex) {
         self.set_resize_stage(volume, Stage::Settling);
-        if self.volumes[volume].size_change.is_none() {
+        if self.volumes[volume].backing.size_change.is_none() {
             self.conclude_resize(volume);
         }
     }
 
     fn conclude_resize(&mut self, volume: VolumeIndex) {
         let state = &self.volumes[volume];
-        let Some(Resize { wanted, stage: Stage::Settling, .. }) = state.resize else { return };
+        let Some(Resize { wanted, stage: Stage::Settling, .. }) = state.backing.resize else { return };
         let (limit, size) = (wanted.limit(), state.device_sectors);
         let room = state.disk.as_ref().map_or(size, Disk::room);
         let wish = if limit == 0 { room } else { limit };
@@ -288,7 +290,7 @@ impl Resource {
     }
 
     fn answer_resize(&mut self, volume: VolumeIndex, result: Result<(), Refusal>) {
-        if let Some(resize) = self.volumes[volume].resize.take() {
+        if let Some(resize) = self.volumes[volume].backing.resize.take() {
             self.answer(resize.id, result);
         }
     }
@@ -299,22 +301,22 @@ impl Resource {
     pub(in crate::replica) fn give_up_resizes(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             let state = &mut self.volumes[volume];
-            state.asked_for_room.retain(|(asker, _)| *asker != peer);
-            if let Some(limit) = state.limit_before_shrink.take() {
+            state.backing.capacity_requests.retain(|(asker, _)| *asker != peer);
+            if let Some(limit) = state.backing.limit_before_shrink.take() {
                 // The requester may have missed the reply, and may write beyond the new size before it is back.
-                state.user_sectors = limit;
+                state.backing.user_sectors = limit;
             }
-            if let Some(change) = state.size_change.as_mut() {
+            if let Some(change) = state.backing.size_change.as_mut() {
                 change.tell.retain(|(asker, _)| *asker != peer);
                 change.sync = change.sync.filter(|target| *target != peer);
             }
-            if state.resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
-                let asked = state.user_sectors;
-                let resize = state.resize.as_ref().filter(|resize| resize.wanted.limit() == asked);
+            if state.backing.resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
+                let asked = state.backing.user_sectors;
+                let resize = state.backing.resize.as_ref().filter(|resize| resize.wanted.limit() == asked);
                 let limit_before = resize.and_then(|resize| resize.limit_before);
                 if let Some(limit) = limit_before {
-                    state.user_sectors = limit;
-                    state.unanswered_shrink = (self.role != Role::Primary).then_some(asked);
+                    state.backing.user_sectors = limit;
+                    state.backing.unanswered_shrink = (self.role != Role::Primary).then_some(asked);
                 }
                 let sentence = match asked {
                     _ if limit_before.is_some() => {
@@ -337,7 +339,7 @@ impl Resource {
 
     /// Fails a resize because the peer lost its disk before reporting its capacity.
     pub(in crate::replica) fn peer_lacks_disk_to_resize(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if self.volumes[volume].resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
+        if self.volumes[volume].backing.resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
             self.answer_resize(volume, Err(self.needs_peer_disk(volume, peer)));
         }
     }
@@ -352,9 +354,9 @@ impl Resource {
     /// Aborts any resize of a volume whose disk is gone.
     pub(in crate::replica) fn abandon_resize(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
-        state.asked_for_room.clear();
-        state.size_change = None;
-        state.unanswered_shrink = None;
+        state.backing.capacity_requests.clear();
+        state.backing.size_change = None;
+        state.backing.unanswered_shrink = None;
         self.answer_resize(volume, Err(StateRefusal::IsDiskless.into()));
     }
 }
@@ -397,13 +399,13 @@ impl Resource {
 
     /// Continues the attach, peer requests or local resize that waited for the metadata to be in place.
     pub(in crate::replica) fn place_is_settled(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].attach.is_some() {
+        if self.volumes[volume].backing.attach.is_some() {
             return self.settle_place(volume);
         }
-        for (peer, flags) in std::mem::take(&mut self.volumes[volume].asked_for_room) {
+        for (peer, flags) in std::mem::take(&mut self.volumes[volume].backing.capacity_requests) {
             self.answer_for_room(volume, peer, flags);
         }
-        if self.volumes[volume].resize.as_ref().is_some_and(|resize| resize.stage == Stage::Measuring) {
+        if self.volumes[volume].backing.resize.as_ref().is_some_and(|resize| resize.stage == Stage::Measuring) {
             self.resize_here(volume);
         }
     }
@@ -411,15 +413,15 @@ impl Resource {
     /// Handles metadata that cannot move, so the disk's capacity is unchanged: fails the attach or local resize, and
     /// replies to peers.
     pub(in crate::replica) fn place_is_refused(&mut self, volume: VolumeIndex, refusal: Refusal) {
-        if self.volumes[volume].attach.is_some() {
+        if self.volumes[volume].backing.attach.is_some() {
             return self.refuse_place(volume, refusal);
         }
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Warn, format!("volume {number}: no resize: {}", refusal.sentence));
-        for (peer, flags) in std::mem::take(&mut self.volumes[volume].asked_for_room) {
+        for (peer, flags) in std::mem::take(&mut self.volumes[volume].backing.capacity_requests) {
             self.answer_for_room(volume, peer, flags);
         }
-        if self.volumes[volume].resize.as_ref().is_some_and(|resize| resize.stage == Stage::Measuring) {
+        if self.volumes[volume].backing.resize.as_ref().is_some_and(|resize| resize.stage == Stage::Measuring) {
             self.answer_resize(volume, Err(refusal));
         }
     }
@@ -429,7 +431,7 @@ impl Resource {
 impl Resource {
     /// Handles P_SIZES from a connected peer while this node has a disk. The caller has already stored the packet.
     pub(in crate::replica) fn on_new_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
-        let stage = self.volumes[volume].resize.as_ref().map(|resize| resize.stage);
+        let stage = self.volumes[volume].backing.resize.as_ref().map(|resize| resize.stage);
         let asks = theirs.c_size == 0;
         let is_answer = stage == Some(Stage::Asking(peer)) && !asks;
         let holds_flag = self.peers[peer].link().is_some_and(|link| link.resolve);
@@ -437,28 +439,29 @@ impl Resource {
         if let Some(reason) = self.reason_to_refuse_peer_size(volume, theirs).filter(|_| follows && theirs.d_size > 0) {
             return self.stand_alone(peer, &reason);
         }
-        let wish = self.volumes[volume].user_sectors;
+        let wish = self.volumes[volume].backing.user_sectors;
         if theirs.c_size == self.volumes[volume].device_sectors {
-            self.volumes[volume].limit_before_shrink = None;
+            self.volumes[volume].backing.limit_before_shrink = None;
         }
         // If both operators resize at once, the size from the node with the conflict flag wins.
         if follows && !(asks && stage == Some(Stage::Asking(peer)) && holds_flag) && theirs.d_size > 0 {
-            self.volumes[volume].user_sectors = theirs.u_size;
+            self.volumes[volume].backing.user_sectors = theirs.u_size;
         }
         if follows && theirs.d_size > 0 && self.volumes[volume].has_disk() {
             let most = if asks { u64::MAX } else { theirs.c_size };
             let before = self.volumes[volume].device_sectors;
             self.follow_peer(volume, peer, theirs.flags, most);
             if asks && self.volumes[volume].device_sectors < before && self.has_feature(peer, Features::LAST_DISK) {
-                self.volumes[volume].limit_before_shrink.get_or_insert(wish);
+                self.volumes[volume].backing.limit_before_shrink.get_or_insert(wish);
             }
             if self.peers[peer].link().is_none() {
-                self.volumes[volume].user_sectors = wish;
+                self.volumes[volume].backing.user_sectors = wish;
                 return;
             }
         }
         if is_answer {
-            let shrinks = self.volumes[volume].resize.as_ref().is_some_and(|resize| resize.limit_before.is_some());
+            let shrinks =
+                self.volumes[volume].backing.resize.as_ref().is_some_and(|resize| resize.limit_before.is_some());
             if shrinks && self.has_feature(peer, Features::LAST_DISK) {
                 // Without this confirmation the peer takes its new limit back when the connection ends.
                 self.tell_size(volume, peer, 0);
@@ -466,7 +469,7 @@ impl Resource {
             return self.settle_resize(volume);
         }
         if asks {
-            self.volumes[volume].asked_for_room.push((peer, theirs.flags));
+            self.volumes[volume].backing.capacity_requests.push((peer, theirs.flags));
             self.measure(volume);
         } else if theirs.c_size != self.volumes[volume].device_sectors {
             self.tell_size(volume, peer, theirs.flags);
@@ -478,11 +481,11 @@ impl Resource {
     fn follow_peer(&mut self, volume: VolumeIndex, peer: PeerIndex, flags: u16, most: u64) {
         let state = &self.volumes[volume];
         let Some(disk) = state.disk.as_ref() else { return };
-        let theirs = self.peers[peer].volumes[volume].sizes.as_ref().map_or(0, |sizes| sizes.d_size);
+        let theirs = self.peers[peer].volumes[volume].connection.sizes.as_ref().map_or(0, |sizes| sizes.d_size);
         if theirs == 0 || state.device_sectors == 0 {
             return;
         }
-        let (user, device) = (state.user_sectors, state.device_sectors);
+        let (user, device) = (state.backing.user_sectors, state.device_sectors);
         let both = disk.room().min(theirs);
         let sectors = stricter(both, user).min(most);
         let valuable = state.disk_state >= DiskState::Outdated;
@@ -490,7 +493,7 @@ impl Resource {
             // The peer is attaching a smaller disk, which is refused. The device keeps its size.
             return;
         }
-        if sectors != device && self.peers.iter().any(|peer| peer.volumes[volume].exchange.is_some()) {
+        if sectors != device && self.peers.iter().any(|peer| peer.volumes[volume].resync.exchange.is_some()) {
             // No node resizes at this point, and a bitmap that changes length midway is meaningless.
             let reason = format!("the size changed ({device} -> {sectors} sectors) during the bitmap exchange");
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
@@ -519,7 +522,7 @@ impl Resource {
 
     /// Sends the local size to the peer once it is durable.
     fn tell_size(&mut self, volume: VolumeIndex, peer: PeerIndex, flags: u16) {
-        match self.volumes[volume].size_change.as_mut() {
+        match self.volumes[volume].backing.size_change.as_mut() {
             Some(change) => change.tell.push((peer, flags)),
             None => self.send_sizes(volume, peer, None, flags),
         }
@@ -542,7 +545,7 @@ impl Resource {
         let has_contents =
             |disk| (DiskState::Inconsistent..=DiskState::UpToDate).contains(&disk) && disk != DiskState::Unknown;
         if is_source && view.disk == DiskState::UpToDate && has_contents(view.pdsk) {
-            if let Some(change) = self.volumes[volume].size_change.as_mut() {
+            if let Some(change) = self.volumes[volume].backing.size_change.as_mut() {
                 change.sync = Some(peer);
             }
         } else if !is_source && view.pdsk == DiskState::UpToDate && has_contents(view.disk) {
@@ -550,7 +553,7 @@ impl Resource {
                 // Kernel DRBD does not report what it wrote without this node. A shimai peer reconnects instead.
                 self.set_all_bits(volume, peer);
             }
-            self.peers[peer].volumes[volume].sync_added = true;
+            self.peers[peer].volumes[volume].resync.sync_added = true;
             self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
         }
     }
@@ -577,8 +580,8 @@ impl Resource {
         let state = &mut self.volumes[volume];
         let Some(disk) = state.disk.as_mut() else { return };
         let durable = disk.superblock.effective_size_sectors;
-        let known = state.size_change.as_ref().map_or(durable, |change| change.before);
-        let tell = state.size_change.take().map(|change| (change.tell, change.sync));
+        let known = state.backing.size_change.as_ref().map_or(durable, |change| change.before);
+        let tell = state.backing.size_change.take().map(|change| (change.tell, change.sync));
         let (tell, sync) = tell.unwrap_or_default();
         let old_end = disk.bitmap.blocks() * BLOCK_SECTORS;
         disk.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), differs);
@@ -588,14 +591,14 @@ impl Resource {
             disk.bitmap.set_everywhere(BlockIndex(last), BlockIndex(last + 1), None);
         }
         let before = known.min(sectors);
-        state.size_change = Some(SizeChange { before, tell, sync });
+        state.backing.size_change = Some(SizeChange { before, tell, sync });
         if sectors > durable {
             state.after_pages(Then::SizePages(sectors));
         } else {
             disk.superblock.effective_size_sectors = sectors;
             self.after_superblock(volume, Then::SizeDurable(sectors));
         }
-        self.stirred = true;
+        self.out.needs_another_pass = true;
     }
 
     pub(in crate::replica) fn size_pages_are_out(&mut self, volume: VolumeIndex, sectors: u64) {
@@ -613,7 +616,7 @@ impl Resource {
         if self.volumes[volume].device_sectors != sectors {
             return;
         }
-        let Some(SizeChange { tell, sync, .. }) = self.volumes[volume].size_change.take() else { return };
+        let Some(SizeChange { tell, sync, .. }) = self.volumes[volume].backing.size_change.take() else { return };
         self.open_peer_write_gate(volume);
         for (peer, flags) in tell {
             if self.view(volume, peer).conn >= ConnectionState::Connected {
@@ -622,7 +625,7 @@ impl Resource {
         }
         // A full resync may have begun meanwhile, which includes the added space.
         if let Some(peer) = sync.filter(|peer| self.view(volume, *peer).conn == ConnectionState::Connected) {
-            self.peers[peer].volumes[volume].sync_added = true;
+            self.peers[peer].volumes[volume].resync.sync_added = true;
             self.begin_source(volume, peer);
         }
         self.conclude_resize(volume);
@@ -630,7 +633,7 @@ impl Resource {
 
     /// True if a volume waits for the peer to start the resync of added space.
     pub(in crate::replica) fn waits_for_added(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].volumes.iter().any(|at| at.sync_added && at.conn == ConnectionState::WfSyncUuid)
+        self.peers[peer].volumes.iter().any(|at| at.resync.sync_added && at.conn == ConnectionState::WfSyncUuid)
     }
 
     /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
@@ -643,12 +646,12 @@ impl Resource {
 
     /// True if a resync of added space is about to start, although the state is still Connected.
     pub(in crate::replica) fn is_to_sync_added(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let change = self.volumes[volume].size_change.as_ref();
-        self.peers[peer].volumes[volume].sync_added || change.is_some_and(|change| change.sync == Some(peer))
+        let change = self.volumes[volume].backing.size_change.as_ref();
+        self.peers[peer].volumes[volume].resync.sync_added || change.is_some_and(|change| change.sync == Some(peer))
     }
 
     /// True if the range extends beyond the durable size while a resize is being written.
     pub(in crate::replica) fn is_beyond_durable_end(&self, volume: VolumeIndex, range: SectorRange) -> bool {
-        self.volumes[volume].size_change.as_ref().is_some_and(|change| range.end().0 > change.before)
+        self.volumes[volume].backing.size_change.as_ref().is_some_and(|change| range.end().0 > change.before)
     }
 }

@@ -89,15 +89,15 @@ impl Resource {
     /// The entry point for a [`StoreEvent`]; otherwise like [`Resource::handle`].
     pub(crate) fn handle_store(&mut self, now: Instant, volume: usize, event: StoreEvent, actions: &mut Vec<Action>) {
         let volume = VolumeIndex(volume);
-        self.now = now;
-        std::mem::swap(&mut self.actions, actions);
+        self.out.now = now;
+        std::mem::swap(&mut self.out.actions, actions);
         match event {
             StoreEvent::Opened(opened) => self.on_store_opened(volume, *opened),
             StoreEvent::Damaged(damage) => self.on_store_damaged(volume, &damage),
             StoreEvent::ResizeForced(id) => self.volumes[volume].store.contents.forced_resize = Some(id),
         }
         self.settle();
-        std::mem::swap(&mut self.actions, actions);
+        std::mem::swap(&mut self.out.actions, actions);
     }
 
     /// The parts of its stores that the volume uses; `None` without a disk. Every change is followed by a metadata write.

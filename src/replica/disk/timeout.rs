@@ -12,9 +12,9 @@ use std::time::Duration;
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::VolumeIndex;
-use crate::replica::volume::Pending;
 
 impl Resource {
     /// The earliest time at which a disk operation in flight exceeds `disk-timeout`. Skips the search if no volume sets
@@ -32,23 +32,23 @@ impl Resource {
     }
 
     pub(in crate::replica) fn give_up_silent_disks(&mut self) {
-        if self.disk_deadline().is_none_or(|at| at > self.now) {
+        if self.disk_deadline().is_none_or(|at| at > self.out.now) {
             return;
         }
         for volume in self.volumes.indices() {
             let limit = self.volumes[volume].settings.disk_timeout;
-            let is_late = |it: &crate::replica::volume::Ticketed| {
+            let is_late = |it: &super::io::Ticketed| {
                 self.volume_of_pending(&it.pending) == volume
                     && self
                         .disk_patience(&it.pending)
                         .zip(it.since)
-                        .is_some_and(|(limit, since)| since + limit <= self.now)
+                        .is_some_and(|(limit, since)| since + limit <= self.out.now)
             };
             if self.pending.iter().any(|(_, it)| is_late(it)) {
                 let number = self.volumes[volume].settings.number;
                 let sentence =
                     format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());
-                self.volumes[volume].dropped_because = Some(sentence.clone());
+                self.volumes[volume].backing.detach_reason = Some(sentence.clone());
                 self.log(LogLevel::Error, sentence);
                 self.abandon_operations(volume, "the disk timed out");
             }

@@ -181,25 +181,25 @@ fn is_name(found: &str, expected: &str) -> bool {
 impl Resource {
     /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
     pub(in crate::replica) fn on_acquainted(&mut self, expected: Vec<Expectation>) {
-        let former = std::mem::replace(&mut self.expected, expected);
+        let former = std::mem::replace(&mut self.lease.expected, expected);
         for peer in self.peers.indices() {
             let own = |all: &[Expectation]| all.get(peer.0).map(|expected| expected.own.clone());
             let has_spoken = self.peers[peer].link().is_some_and(|link| link.phase.is_authenticated());
-            if has_spoken && own(&former) != own(&self.expected) {
+            if has_spoken && own(&former) != own(&self.lease.expected) {
                 self.introduce(peer);
             }
         }
-        self.stirred = true;
+        self.out.needs_another_pass = true;
     }
 
     /// True if a connection to the peer may start. Under a cluster manager, that needs the peer's `Expectation`.
     pub(in crate::replica) fn can_judge(&self, peer: PeerIndex) -> bool {
-        !self.door.is_managed() || self.expected.get(peer.0).is_some()
+        !self.lease.gate.is_managed() || self.lease.expected.get(peer.0).is_some()
     }
 
     /// Sends this node's cluster handshake, if the peer supports grants.
     pub(in crate::replica) fn introduce(&mut self, peer: PeerIndex) {
-        let own = self.expected.get(peer.0).map(|expected| expected.own.clone());
+        let own = self.lease.expected.get(peer.0).map(|expected| expected.own.clone());
         if let Some(own) = own.filter(|_| self.has_feature(peer, Features::GRANTS)) {
             self.send_connection(peer, Stream::Data, &Packet::Introduction(own));
         }
@@ -208,7 +208,9 @@ impl Resource {
     /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
     /// the connection continues.
     pub(in crate::replica) fn on_introduction(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
-        let Some(expected) = self.expected.get(peer.0).filter(|_| self.door.is_managed()) else { return true };
+        let Some(expected) = self.lease.expected.get(peer.0).filter(|_| self.lease.gate.is_managed()) else {
+            return true;
+        };
         let objection = match judge(expected, found) {
             // A grant that the local log lacks came from the peer's log, so it is valid. This node ends every
             // connection before it serves.
@@ -218,7 +220,7 @@ impl Resource {
         if let Objection::Epoch { epoch, floor } = objection
             && expected.own.epoch == Some(epoch)
         {
-            self.actions.push(Action::TellOvertaken { floor });
+            self.out.actions.push(Action::TellOvertaken { floor });
         }
         self.turn_away(peer, &objection.to_string());
         false
@@ -235,7 +237,7 @@ impl Resource {
         // that yet.
         let nobody_serves = self.role != Role::Primary && peer_role != Role::Primary;
         let is_candidate = nobody_serves && self.own_tuple(volume, peer).is_some_and(|own| !own.inconsistent);
-        match self.expected.get(peer.0)?.precedence {
+        match self.lease.expected.get(peer.0)?.precedence {
             Precedence::Own => Some(AGAINST_RECORD),
             Precedence::NextHolder if is_candidate => Some(BEFORE_GRANT),
             Precedence::NextHolder | Precedence::Theirs | Precedence::Generations => None,
@@ -254,7 +256,7 @@ impl Resource {
             return Some(AGAINST_OUR_RECORD);
         }
         let is_candidate = self.role != Role::Primary && peer_role != Role::Primary && !theirs.inconsistent;
-        match self.expected.get(peer.0).filter(|_| is_candidate)?.precedence {
+        match self.lease.expected.get(peer.0).filter(|_| is_candidate)?.precedence {
             Precedence::Theirs => Some(AGAINST_OUR_RECORD),
             Precedence::NextHolder => Some(BEFORE_GRANT),
             Precedence::Own | Precedence::Generations => None,
@@ -264,7 +266,7 @@ impl Resource {
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
     pub(in crate::replica) fn refuse_as_we_are(&mut self, peer: PeerIndex, reason: &str) {
-        if self.door.is_managed() { self.turn_away(peer, reason) } else { self.stand_alone(peer, reason) }
+        if self.lease.gate.is_managed() { self.turn_away(peer, reason) } else { self.stand_alone(peer, reason) }
     }
 
     /// Ends a connection that the cluster log currently forbids, and retries after `AGAIN` because the log may change.

@@ -2,4 +2,5 @@
 
 pub(super) mod cluster_handshake;
 pub(super) mod reply_gate;
+pub(super) mod state;
 pub(super) mod tenure;

@@ -77,31 +77,31 @@ pub struct VolumeTenure {
 impl Resource {
     /// Applies a new grant or lease from the cluster manager, and releases the replies that it allows.
     pub(in crate::replica) fn on_permitted(&mut self, grant: Option<Grant>) {
-        let before = self.door;
-        self.door.grant(grant);
+        let before = self.lease.gate;
+        self.lease.gate.grant(grant);
         for peer in self.peers.indices() {
             let is_behind = || self.volumes.indices().any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
-            if !before.counts(peer) && self.door.counts(peer) && is_behind() {
+            if !before.counts(peer) && self.lease.gate.counts(peer) && is_behind() {
                 // The peer was lost while this grant was in flight.
                 self.on_replica_lost(peer);
             }
-            if self.peers[peer].loss_told && !self.door.counts(peer) {
+            if self.peers[peer].lease.loss_reported && !self.lease.gate.counts(peer) {
                 self.on_struck_off(peer);
             }
         }
-        self.own_loss_told &= self.door.counts_own();
+        self.lease.own_loss_reported &= self.lease.gate.counts_own();
         if !before.counts_own() && self.role == Role::Primary && !self.is_current_here() {
             self.tell_own_loss();
         }
-        if !self.door.is_lapsed(self.now) {
-            for (id, result) in std::mem::take(&mut self.held_replies) {
+        if !self.lease.gate.is_lapsed(self.out.now) {
+            for (id, result) in std::mem::take(&mut self.lease.held_replies) {
                 self.reply(id, result);
             }
         }
-        if self.door.is_open(self.now) {
+        if self.lease.gate.is_open(self.out.now) {
             self.volumes.indices().for_each(|volume| self.release_frozen(volume));
         }
-        self.stirred = true;
+        self.out.needs_another_pass = true;
     }
 
     /// Starts the generations that the cluster log has assigned to the volumes.
@@ -110,10 +110,10 @@ impl Resource {
         for (volume, generation) in self.volumes.indices().zip(generations.into_iter()) {
             for peer in self.peers.indices() {
                 if self.volumes[volume].disk_state >= DiskState::Consistent {
-                    self.volumes[volume].given_generation = Some(generation);
+                    self.volumes[volume].generations.next_uuid = Some(generation);
                     self.begin_generation(volume, peer);
                     let at = &mut self.peers[peer].volumes[volume];
-                    (at.generation_due, at.target_may_be_done) = (false, false);
+                    (at.handshake.generation_due, at.handshake.target_may_be_done) = (false, false);
                 }
             }
         }
@@ -127,7 +127,7 @@ impl Resource {
     /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
     /// it late, or never.
     pub(in crate::replica) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
-        let is_interim = self.door.is_managed() && !self.is_being_forced(volume);
+        let is_interim = self.lease.gate.is_managed() && !self.is_being_forced(volume);
         let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
         Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
     }
@@ -136,7 +136,8 @@ impl Resource {
     /// Primary's disk is lost, but nothing is acknowledged under it while that disk is in the in-sync set. If the
     /// cluster continued with that disk after all, there is no split brain.
     pub(in crate::replica) fn yields_to_record(&self, peer: PeerIndex, own: &Tuple) -> bool {
-        let peer_may_count = self.expected.get(peer.0).is_some_and(|expected| expected.precedence != Precedence::Own);
+        let peer_may_count =
+            self.lease.expected.get(peer.0).is_some_and(|expected| expected.precedence != Precedence::Own);
         // A resync that got its UUID but never began has moved the bitmap's base to the history.
         let origins = [own.bitmap, own.history[0]];
         let is_interim =
@@ -147,13 +148,13 @@ impl Resource {
     /// Stores whether the local replica is in the in-sync set. That decides the state of a disk that cannot be compared
     /// with the peer's.
     pub(in crate::replica) fn on_standing(&mut self, counts: bool) {
-        self.is_counted = Some(counts);
+        self.lease.is_in_sync_set = Some(counts);
     }
 
     /// Makes a Secondary's disk UpToDate or Outdated according to the in-sync set, if no peer disk can be compared. An
     /// Outdated disk would never be promoted. Called after each event.
     pub(in crate::replica) fn settle_standing(&mut self) {
-        let Some(counts) = self.is_counted.filter(|_| self.role == Role::Secondary) else { return };
+        let Some(counts) = self.lease.is_in_sync_set.filter(|_| self.role == Role::Secondary) else { return };
         for volume in self.volumes.indices() {
             let has_no_say = |peer: PeerIndex| {
                 let View { conn, peer: role, pdsk, .. } = self.view(volume, peer);
@@ -177,25 +178,25 @@ impl Resource {
     /// Handles the loss of a peer's replica: freezes I/O and reports it if the peer is in the in-sync set. Returns
     /// whether this node may continue alone now.
     pub(in crate::replica) fn on_replica_lost(&mut self, peer: PeerIndex) -> OnLoss {
-        if self.door.is_over() {
+        if self.lease.gate.is_over() {
             // The tenure has ended: a local generation beside the successor's would be a split brain.
             return OnLoss::Wait;
         }
-        if self.role == Role::Primary && self.door.counts(peer) && !Mutant::ContinueAloneWithoutGrant.active() {
+        if self.role == Role::Primary && self.lease.gate.counts(peer) && !Mutant::ContinueAloneWithoutGrant.active() {
             self.freeze_for_fencing(peer);
             self.begin_fence(peer);
         }
-        if self.door.is_frozen() { OnLoss::Wait } else { OnLoss::GoOn }
+        if self.lease.gate.is_frozen() { OnLoss::Wait } else { OnLoss::GoOn }
     }
 
     /// Notifies the cluster manager, once, that a peer misses writes from now on. Returns false if the peer is not in
     /// the in-sync set anyway.
     pub(in crate::replica) fn tell_loss(&mut self, peer: PeerIndex) -> bool {
-        if !self.door.counts(peer) {
+        if !self.lease.gate.counts(peer) {
             return false;
         }
-        if !std::mem::replace(&mut self.peers[peer].loss_told, true) {
-            self.actions.push(Action::TellLoss(LostCopy::Peer(peer.0)));
+        if !std::mem::replace(&mut self.peers[peer].lease.loss_reported, true) {
+            self.out.actions.push(Action::TellLoss(LostCopy::Peer(peer.0)));
         }
         true
     }
@@ -213,7 +214,8 @@ impl Resource {
     /// that yet.
     pub(in crate::replica) fn notice_lack(&mut self, write: WriteKey) {
         for peer in self.peers.indices() {
-            if self.door.counts(peer) && matches!(self.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
+            if self.lease.gate.counts(peer)
+                && matches!(self.requests.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
             {
                 self.on_replica_lost(peer);
             }
@@ -224,10 +226,10 @@ impl Resource {
     }
 
     fn tell_own_loss(&mut self) {
-        if self.door.counts_own() && !self.own_loss_told {
-            self.door.freeze(true);
-            self.own_loss_told = true;
-            self.actions.push(Action::TellLoss(LostCopy::Own));
+        if self.lease.gate.counts_own() && !self.lease.own_loss_reported {
+            self.lease.gate.freeze(true);
+            self.lease.own_loss_reported = true;
+            self.out.actions.push(Action::TellLoss(LostCopy::Own));
             self.log(
                 LogLevel::Warn,
                 "I/O is suspended until the manager has removed this node's disk from the in-sync set",
@@ -243,7 +245,10 @@ impl Resource {
         let mut views = self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |it| self.view(it, peer)));
         let has_everything = if is_own {
             // Only a Primary reports the loss of its disk.
-            self.role == Role::Primary && self.door.counts_own() && !self.own_loss_told && self.is_current_here()
+            self.role == Role::Primary
+                && self.lease.gate.counts_own()
+                && !self.lease.own_loss_reported
+                && self.is_current_here()
         } else {
             views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
         };
@@ -255,35 +260,39 @@ impl Resource {
     /// Primary.
     pub(in crate::replica) fn is_secondary_counted_alone(&self, peer: PeerIndex) -> bool {
         match self.role {
-            Role::Primary => self.door.counts(peer) && !self.door.counts_own(),
+            Role::Primary => self.lease.gate.counts(peer) && !self.lease.gate.counts_own(),
             _ => {
                 self.peers[peer].role == Role::Primary
-                    && self.expected.get(peer.0).is_some_and(|it| it.precedence == Precedence::Own)
+                    && self.lease.expected.get(peer.0).is_some_and(|it| it.precedence == Precedence::Own)
             }
         }
     }
 
     /// True while a reported loss awaits the manager's removal of that replica from the in-sync set.
     pub(in crate::replica) fn awaits_manager(&self) -> bool {
-        self.own_loss_told || self.peers.iter().any(|peer| peer.loss_told)
+        self.lease.own_loss_reported || self.peers.iter().any(|peer| peer.lease.loss_reported)
     }
 
     /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
     /// last in-sync replica, since the log can have dropped a peer that is still connected.
     pub(in crate::replica) fn must_stay_whole(&self) -> bool {
-        self.own_loss_told && self.role == Role::Primary && self.peers.iter().any(|peer| peer.link().is_some())
+        self.lease.own_loss_reported
+            && self.role == Role::Primary
+            && self.peers.iter().any(|peer| peer.link().is_some())
     }
 
     /// True if every in-sync replica is reported lost. The last one cannot be removed from the set, so the waiting
     /// replies would wait forever.
     pub(in crate::replica) fn has_lost_every_copy(&self) -> bool {
-        let is_lost = |peer: PeerIndex| self.peers[peer].loss_told || !self.door.counts(peer);
-        self.awaits_manager() && (self.own_loss_told || !self.door.counts_own()) && self.peers.indices().all(is_lost)
+        let is_lost = |peer: PeerIndex| self.peers[peer].lease.loss_reported || !self.lease.gate.counts(peer);
+        self.awaits_manager()
+            && (self.lease.own_loss_reported || !self.lease.gate.counts_own())
+            && self.peers.indices().all(is_lost)
     }
 
     /// Ends the tenure: pending requests fail, and this node becomes Secondary once its disk I/O has drained.
     pub(in crate::replica) fn abdicate(&mut self, id: CommandId) {
-        if !self.door.is_managed() {
+        if !self.lease.gate.is_managed() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "this resource has no manager");
             return self.answer(id, Err(refusal));
         }
@@ -295,10 +304,10 @@ impl Resource {
         let reason = "the manager has taken the grant back";
         self.fail_promotion(Refusal::state(StateRefusal::InTransientState, reason));
         self.peers.indices().for_each(|peer| self.stop_keeping(peer));
-        self.door.set_over(true);
-        self.own_loss_told = false;
+        self.lease.gate.set_over(true);
+        self.lease.own_loss_reported = false;
         for peer in self.peers.indices() {
-            self.peers[peer].loss_told = false;
+            self.peers[peer].lease.loss_reported = false;
             self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
         self.forget_due_generations();
@@ -320,38 +329,39 @@ impl Resource {
     /// Fails all reads, held replies and blocked requests of a tenure that has ended.
     fn fail_what_waits(&mut self) {
         self.fail_reads();
-        for (id, result) in std::mem::take(&mut self.held_replies) {
+        for (id, result) in std::mem::take(&mut self.lease.held_replies) {
             self.reply(id, result);
         }
-        let blocked: Vec<_> = self.volumes.iter_mut().flat_map(|volume| std::mem::take(&mut volume.blocked)).collect();
+        let blocked: Vec<_> =
+            self.volumes.iter_mut().flat_map(|volume| std::mem::take(&mut volume.requests.blocked)).collect();
         blocked.into_iter().for_each(|request| self.reply(request.id, Err(RequestError::NotPrimary)));
     }
 
     /// Resets the reply gate once this node is Secondary. The next tenure needs a new grant, and executes no request
     /// from this one.
     pub(in crate::replica) fn end_tenure(&mut self) {
-        if !self.door.is_managed() {
+        if !self.lease.gate.is_managed() {
             return;
         }
-        if self.door.is_over() {
+        if self.lease.gate.is_over() {
             self.forget_due_generations();
         }
-        self.door.set_over(true);
+        self.lease.gate.set_over(true);
         self.fail_what_waits();
-        self.door.set_over(false);
-        self.door.grant(None);
+        self.lease.gate.set_over(false);
+        self.lease.gate.grant(None);
     }
 
     /// Cancels the deferred generations, because the local data is outdated from now on.
     fn forget_due_generations(&mut self) {
         let all = self.peers.iter_mut().flat_map(|peer| peer.volumes.iter_mut());
-        all.for_each(|at| at.generation_due = false);
+        all.for_each(|at| at.handshake.generation_due = false);
     }
 
     /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
     pub(in crate::replica) fn mark_unanswered(&mut self, volume: VolumeIndex) {
         let is_in_doubt = |write: &Write| write.volume == volume && !write.completed && write.local != Local::Waiting;
-        let in_doubt = self.writes.iter().filter(|(_, write)| is_in_doubt(write));
+        let in_doubt = self.requests.writes.iter().filter(|(_, write)| is_in_doubt(write));
         let ranges: Vec<_> = in_doubt.map(|(_, write)| write.range).collect();
         for range in ranges {
             self.mark_out_of_sync(volume, range);
@@ -388,7 +398,7 @@ impl Resource {
     /// The current tenure, in which requests are executed. `None` without a cluster manager or a grant.
     #[must_use]
     pub fn tenure(&self) -> Option<u64> {
-        self.door.tenure()
+        self.lease.gate.tenure()
     }
 
     /// The resource's state for the cluster manager. Cheap, because it is called after each pass of the event loop.

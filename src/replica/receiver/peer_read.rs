@@ -10,10 +10,11 @@ use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
@@ -39,10 +40,10 @@ impl Resource {
         }
         let Some(socket) = self.peers[peer].link().map(|link| link.data) else { return };
         let read = PeerRead { volume, peer, range, block_id: request.block_id, socket, held: None };
-        let key = self.peer_reads.insert(read);
-        self.peers[peer].serving_bytes += range.bytes();
+        let key = self.receiver.reads.insert(read);
+        self.peers[peer].receiver.serving_bytes += range.bytes();
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::PeerRead, Owner::PeerRead(key));
-        self.peer_reads[key].held = Some(held);
+        self.receiver.reads[key].held = Some(held);
         if now {
             self.start_peer_read(key);
         }
@@ -51,13 +52,14 @@ impl Resource {
     /// The number of the peer's non-resync reads on this connection that are queued or running.
     pub(in crate::replica) fn peer_reads(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let is_counted = |read: &PeerRead| (read.volume, read.peer) == (volume, peer) && self.is_awaited(*read);
-        let wishes = self.peers[peer].wishes.iter().filter(|(of, wish)| *of == volume && !wish.is_for_resync());
-        (self.peer_reads.iter().filter(|(_, read)| is_counted(read)).count() + wishes.count()) as u64
+        let wishes =
+            self.peers[peer].receiver.read_queue.iter().filter(|(of, wish)| *of == volume && !wish.is_for_resync());
+        (self.receiver.reads.iter().filter(|(_, read)| is_counted(read)).count() + wishes.count()) as u64
     }
 
     /// Starts a peer read once its range is free, unless its connection has ended.
     pub(in crate::replica) fn start_peer_read(&mut self, key: usize) {
-        let read = self.peer_reads[key];
+        let read = self.receiver.reads[key];
         let (volume, range) = (read.volume, read.range);
         if !self.is_awaited(read) {
             self.forget_peer_read(key);
@@ -72,7 +74,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn peer_read_volume(&self, key: usize) -> VolumeIndex {
-        self.peer_reads[key].volume
+        self.receiver.reads[key].volume
     }
 
     fn is_awaited(&self, read: PeerRead) -> bool {
@@ -80,9 +82,9 @@ impl Resource {
     }
 
     fn forget_peer_read(&mut self, key: usize) {
-        let read = self.peer_reads.remove(key);
+        let read = self.receiver.reads.remove(key);
         if self.is_awaited(read) {
-            self.peers[read.peer].count_served(read.range.bytes());
+            self.peers[read.peer].receiver.count_served(read.range.bytes());
         }
         if let Some(held) = read.held {
             self.release_interval(read.volume, held);
@@ -95,13 +97,13 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_peer_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
-        let read = self.peer_reads[key];
+        let read = self.receiver.reads[key];
         self.forget_peer_read(key);
         let (volume, peer, alive) = (read.volume, read.peer, self.is_awaited(read));
         match result {
             Ok(payload) if alive => {
                 let digest = self.digest_for(peer, &payload);
-                self.peers[peer].volumes[volume].sectors_sent += read.range.sectors;
+                self.peers[peer].volumes[volume].counters.sectors_sent += read.range.sectors;
                 let reply = ReadReply { sector: read.range.start, block_id: read.block_id, digest, payload };
                 self.send(peer, Stream::Data, volume, &Packet::DataReply(reply));
             }

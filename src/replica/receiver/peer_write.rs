@@ -17,6 +17,7 @@ use crate::model::units::{Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex};
@@ -24,7 +25,7 @@ use crate::replica::request::Content;
 use crate::replica::request::concurrent_writes::Contest;
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::state::View;
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{
     AfterSplitBrain, BarrierId, BlockId, Data, DataFlags, Packet, Pattern, ReplicationProtocol, TRIM_BYTES_MAX, Trim,
@@ -137,16 +138,16 @@ impl Resource {
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         let at = &mut self.peers[peer].volumes[volume];
-        at.sectors_received += range.sectors;
-        at.application_sectors += range.sectors;
-        at.unacked += 1;
-        at.last_received = Some(range.start);
+        at.counters.sectors_received += range.sectors;
+        at.counters.application_sectors += range.sectors;
+        at.counters.unacked += 1;
+        at.receiver.last_write = Some(range.start);
         let for_diskless = self.view(volume, peer).pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
         if for_diskless {
             self.mark_out_of_sync(volume, range);
             self.let_log_count(volume);
         }
-        let write = self.peer_writes.insert(PeerWrite {
+        let write = self.receiver.writes.insert(PeerWrite {
             volume,
             peer,
             range,
@@ -166,10 +167,10 @@ impl Resource {
             void: is_mistaken(view),
             pin: None,
         });
-        self.peers[peer].received_bytes += self.peer_writes[write].content.bytes();
+        self.peers[peer].receiver.received_bytes += self.receiver.writes[write].content.bytes();
         self.regulate(peer);
-        let (epoch, now) = self.peers[peer].receive.add(write);
-        let state = &mut self.peer_writes[write];
+        let (epoch, now) = self.peers[peer].receiver.epochs.add(write);
+        let state = &mut self.receiver.writes[write];
         state.epoch = epoch;
         state.epoch_open = now;
         let wants_write_ack = state.flags.contains(DataFlags::SEND_WRITE_ACK);
@@ -185,7 +186,7 @@ impl Resource {
             return self.contest(write, own);
         }
         let (held, free) = self.volumes[volume].conflicts.hold(range, Kind::PeerWrite, Owner::PeerWrite(write));
-        self.peer_writes[write].held = Some(held);
+        self.receiver.writes[write].held = Some(held);
         if !free {
             self.pass_local_writes(write);
         }
@@ -199,7 +200,7 @@ impl Resource {
     /// knows which. The bit is durable before the new generation.
     pub(in crate::replica) fn count_as_changed(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let has_policy = self.peers[peer].settings.after_split_brain[0] != AfterSplitBrain::Disconnect;
-        let last = self.peers[peer].volumes[volume].last_received.take();
+        let last = self.peers[peer].volumes[volume].receiver.last_write.take();
         let Some(start) = last.filter(|start| has_policy && start.0 < self.volumes[volume].device_sectors) else {
             return;
         };
@@ -211,7 +212,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn peer_write_volume(&self, write: PeerWriteKey) -> VolumeIndex {
-        self.peer_writes[write].volume
+        self.receiver.writes[write].volume
     }
 
     /// The flags of a received write. Before protocol version 100, the connection's replication protocol implies the
@@ -229,40 +230,40 @@ impl Resource {
 
     /// Frees the payload of a peer write that will not be performed.
     pub(in crate::replica) fn drop_content(&mut self, write: PeerWriteKey) {
-        let state = &mut self.peer_writes[write];
+        let state = &mut self.receiver.writes[write];
         let (peer, bytes) = (state.peer, state.content.bytes());
         state.content = Content::Zeroes { unmap: false };
-        let received = &mut self.peers[peer].received_bytes;
+        let received = &mut self.peers[peer].receiver.received_bytes;
         *received = received.saturating_sub(bytes);
         self.regulate(peer);
     }
 
     /// Continues a peer write whose range lock has been granted.
     pub(in crate::replica) fn admit_peer_write(&mut self, write: PeerWriteKey) {
-        self.peer_writes[write].interval_free = true;
+        self.receiver.writes[write].interval_free = true;
         self.try_start_peer_write(write);
     }
 
     fn try_start_peer_write(&mut self, write: PeerWriteKey) {
-        let state = &self.peer_writes[write];
+        let state = &self.receiver.writes[write];
         if state.started || !state.interval_free || !state.epoch_open {
             return;
         }
         let (volume, range, for_diskless) = (state.volume, state.range, state.for_diskless);
         if self.gate_holds_peer_writes(volume) || self.is_beyond_durable_end(volume, range) {
-            self.volumes[volume].gated_peer_writes.push(write);
+            self.volumes[volume].receiver.gated_writes.push(write);
             return;
         }
-        self.peer_writes[write].started = true;
-        if self.peer_writes[write].void {
+        self.receiver.writes[write].started = true;
+        if self.receiver.writes[write].void {
             return self.start_peer_write(write);
         }
         if for_diskless && self.volumes[volume].has_disk() {
             if !self.begin_activity(volume, crate::replica::request::activity::token_of_peer_write(write), range) {
-                self.peer_writes[write].waiting_for_log = true;
+                self.receiver.writes[write].waiting_for_log = true;
                 return;
             }
-            self.peer_writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
+            self.receiver.writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         }
         self.start_peer_write(write);
     }
@@ -271,7 +272,7 @@ impl Resource {
         let state = &self.volumes[volume];
         // A dropped disk may never finish its superblock write, and accepts no writes anyway.
         let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
-        disk.writer.is_log_void() || state.peer_write_gate.is_some_and(|version| !disk.writer.is_durable(version))
+        disk.writer.is_log_void() || state.receiver.write_gate.is_some_and(|version| !disk.writer.is_durable(version))
     }
 
     /// Resumes peer writes that waited for a superblock, if it is durable or no longer needed.
@@ -279,9 +280,9 @@ impl Resource {
         if self.gate_holds_peer_writes(volume) {
             return;
         }
-        self.volumes[volume].peer_write_gate = None;
-        for write in std::mem::take(&mut self.volumes[volume].gated_peer_writes) {
-            if self.peer_writes[write].started {
+        self.volumes[volume].receiver.write_gate = None;
+        for write in std::mem::take(&mut self.volumes[volume].receiver.gated_writes) {
+            if self.receiver.writes[write].started {
                 self.start_peer_write(write);
             } else {
                 self.try_start_peer_write(write);
@@ -292,27 +293,27 @@ impl Resource {
     /// Submits a peer write to the disk, unless a resync began while it waited for the activity log. Fails it if the
     /// disk cannot accept it.
     pub(in crate::replica) fn start_peer_write(&mut self, write: PeerWriteKey) {
-        let state = &mut self.peer_writes[write];
+        let state = &mut self.receiver.writes[write];
         state.waiting_for_log = false;
         let (volume, range) = (state.volume, state.range);
         if self.gate_holds_peer_writes(volume) {
-            self.volumes[volume].gated_peer_writes.push(write);
+            self.volumes[volume].receiver.gated_writes.push(write);
             return;
         }
-        let obstacle = match self.peer_writes[write].void {
+        let obstacle = match self.receiver.writes[write].void {
             true => Some("the disk does not accept writes from this peer"),
             false => (!self.volumes[volume].has_disk()).then_some("no disk"),
         };
         if let Some(reason) = obstacle {
             // A sender without a disk has stored the write nowhere, so this disk is not behind because of it.
-            let peer = self.peer_writes[write].peer;
-            let is_nowhere = self.peer_writes[write].from_diskless && self.exchanges_last_disk(peer);
-            self.volumes[volume].has_refused_writes |= !is_nowhere;
+            let peer = self.receiver.writes[write].peer;
+            let is_nowhere = self.receiver.writes[write].from_diskless && self.exchanges_last_disk(peer);
+            self.volumes[volume].receiver.has_refused_writes |= !is_nowhere;
             let (offset, bytes) = (range.start.byte(), range.bytes());
             let error = DiskError { operation: "write", offset, bytes, reason: reason.into() };
             return self.finish_peer_write(write, Err(error));
         }
-        let state = &self.peer_writes[write];
+        let state = &self.receiver.writes[write];
         let fua = state.flags.contains(DataFlags::FUA);
         let preflush = state.flags.contains(DataFlags::FLUSH);
         let offset = range.start.byte();
@@ -329,9 +330,9 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_peer_written(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
-        let volume = self.peer_writes[write].volume;
+        let volume = self.receiver.writes[write].volume;
         if let Err(error) = &result {
-            let flags = self.peer_writes[write].flags;
+            let flags = self.receiver.writes[write].flags;
             let stable = flags.contains(DataFlags::FUA) || flags.contains(DataFlags::FLUSH);
             self.on_data_error(volume, error, Attempt::write(stable));
         }
@@ -339,9 +340,9 @@ impl Resource {
     }
 
     pub(in crate::replica) fn finish_peer_write(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
-        let state = self.peer_writes.remove(write);
+        let state = self.receiver.writes.remove(write);
         let PeerWrite { volume, peer, range, block_id, flags, epoch, orphaned, .. } = state;
-        let received = &mut self.peers[peer].received_bytes;
+        let received = &mut self.peers[peer].receiver.received_bytes;
         *received = received.saturating_sub(state.content.bytes());
         self.regulate(peer);
         if let Some(held) = state.held {
@@ -355,7 +356,7 @@ impl Resource {
         }
         if !orphaned {
             let at = &mut self.peers[peer].volumes[volume];
-            at.unacked = at.unacked.saturating_sub(1);
+            at.counters.unacked = at.counters.unacked.saturating_sub(1);
             if result.is_err() {
                 let ack = self.block_ack(volume, peer, range, block_id);
                 self.send(peer, Stream::Meta, volume, &Packet::NegAck(ack));
@@ -365,13 +366,13 @@ impl Resource {
             }
         }
         let mut steps = Vec::new();
-        self.peers[peer].receive.ended(epoch, &mut steps);
+        self.peers[peer].receiver.epochs.ended(epoch, &mut steps);
         self.perform_epoch_steps(peer, steps);
     }
 
     pub(in crate::replica) fn on_barrier(&mut self, peer: PeerIndex, barrier: BarrierId) {
         let mut steps = Vec::new();
-        self.peers[peer].receive.barrier(barrier, &mut steps);
+        self.peers[peer].receiver.epochs.barrier(barrier, &mut steps);
         self.perform_epoch_steps(peer, steps);
     }
 
@@ -379,7 +380,7 @@ impl Resource {
         for step in steps {
             match step {
                 Step::Start(write) => {
-                    self.peer_writes[write].epoch_open = true;
+                    self.receiver.writes[write].epoch_open = true;
                     self.try_start_peer_write(write);
                 }
                 Step::Flush => self.flush_epoch(peer),
@@ -388,7 +389,7 @@ impl Resource {
                 }
             }
         }
-        if self.peers[peer].receive.is_idle() {
+        if self.peers[peer].receiver.epochs.is_idle() {
             self.after_receive_drained(peer);
         }
     }
@@ -402,7 +403,7 @@ impl Resource {
             .filter(|volume| self.volumes[*volume].holds_writes() && self.volumes[*volume].flushes_data())
             .filter(|_| !Mutant::BarrierAckWithoutFlush.active())
             .collect();
-        self.peers[peer].flushes_pending = disks.len();
+        self.peers[peer].receiver.flushes_pending = disks.len();
         for volume in &disks {
             let operation = DiskOperation::Flush { area: Area::Data };
             self.disk_operation(*volume, Pending::EpochFlush(*volume, peer), operation);
@@ -422,21 +423,21 @@ impl Resource {
             // This ends the connection: the epoch stays unconfirmed.
             self.on_data_error(volume, &error, Attempt::Flush);
         }
-        self.peers[peer].flushes_pending -= 1;
-        if self.peers[peer].flushes_pending == 0 {
+        self.peers[peer].receiver.flushes_pending -= 1;
+        if self.peers[peer].receiver.flushes_pending == 0 {
             self.epoch_is_flushed(peer);
         }
     }
 
     fn epoch_is_flushed(&mut self, peer: PeerIndex) {
         let mut steps = Vec::new();
-        self.peers[peer].receive.flushed(&mut steps);
+        self.peers[peer].receiver.epochs.flushed(&mut steps);
         self.perform_epoch_steps(peer, steps);
     }
 
     /// Orphans a lost peer's writes: they are still written, in order, but not acknowledged.
     pub(in crate::replica) fn give_up_peer_writes(&mut self, peer: PeerIndex) {
-        for (_, write) in self.peer_writes.iter_mut().filter(|(_, write)| write.peer == peer) {
+        for (_, write) in self.receiver.writes.iter_mut().filter(|(_, write)| write.peer == peer) {
             write.orphaned = true;
         }
         self.forget_contenders(peer);
@@ -445,40 +446,41 @@ impl Resource {
             self.open_peer_write_gate(volume);
         }
         let mut steps = Vec::new();
-        self.peers[peer].receive.end_of_stream(&mut steps);
+        self.peers[peer].receiver.epochs.end_of_stream(&mut steps);
         self.perform_epoch_steps(peer, steps);
     }
 
     /// Holds back the source's writes until the superblock has the resync UUID, which is still to arrive.
     pub(in crate::replica) fn hold_peer_writes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.volumes[volume].peer_write_gate = Some(u64::MAX);
-        self.peers[peer].volumes[volume].sync_id = None;
+        self.volumes[volume].receiver.write_gate = Some(u64::MAX);
+        self.peers[peer].volumes[volume].resync.uuid = None;
         self.regulate(peer);
     }
 
     /// Fails the source's held writes when the resync UUID will never arrive. A disk that claims to be consistent under
     /// its old generation must not get them.
     pub(in crate::replica) fn give_up_unnamed_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if self.volumes[volume].peer_write_gate != Some(u64::MAX) {
+        if self.volumes[volume].receiver.write_gate != Some(u64::MAX) {
             return;
         }
-        for (_, write) in self.peer_writes.iter_mut().filter(|(_, it)| it.volume == volume && it.peer == peer) {
+        for (_, write) in self.receiver.writes.iter_mut().filter(|(_, it)| it.volume == volume && it.peer == peer) {
             // This has no effect on a write already submitted to the disk.
             write.void = true;
         }
-        self.volumes[volume].peer_write_gate = None;
+        self.volumes[volume].receiver.write_gate = None;
         self.open_peer_write_gate(volume);
     }
 
     /// True if every write received from this peer has been written.
     pub(in crate::replica) fn is_drained(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].receive.is_idle() && !self.peer_writes.iter().any(|(_, write)| write.peer == peer)
+        self.peers[peer].receiver.epochs.is_idle() && !self.receiver.writes.iter().any(|(_, write)| write.peer == peer)
     }
 
     /// Fails the peer writes that waited for the activity log of a disk that is gone.
     pub(in crate::replica) fn fail_waiting_peer_writes(&mut self, volume: VolumeIndex) {
         let waiting: Vec<PeerWriteKey> = self
-            .peer_writes
+            .receiver
+            .writes
             .iter()
             .filter(|(_, write)| write.volume == volume && write.waiting_for_log)
             .map(|(key, _)| key)

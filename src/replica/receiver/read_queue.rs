@@ -59,7 +59,7 @@ pub(in crate::replica) struct Sparing {
 
 impl Resource {
     pub(in crate::replica) fn on_wish(&mut self, volume: VolumeIndex, peer: PeerIndex, wish: Wish) {
-        self.peers[peer].wishes.push_back((volume, wish));
+        self.peers[peer].receiver.read_queue.push_back((volume, wish));
         self.grant_wishes(peer);
         self.regulate(peer);
     }
@@ -67,21 +67,21 @@ impl Resource {
     /// Starts queued peer reads as far as the memory limit and the resync throttle allow.
     pub(in crate::replica) fn grant_wishes(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
-            while !self.peers[peer].volumes[volume].sparing.held.is_empty()
+            while !self.peers[peer].volumes[volume].receiver.throttle.held.is_empty()
                 && self.may_serve(peer)
                 && !self.spares_applications(volume, peer)
-                && let Some(wish) = self.peers[peer].volumes[volume].sparing.held.pop_front()
+                && let Some(wish) = self.peers[peer].volumes[volume].receiver.throttle.held.pop_front()
             {
                 self.grant(volume, peer, wish);
             }
         }
-        while !self.peers[peer].wishes.is_empty()
+        while !self.peers[peer].receiver.read_queue.is_empty()
             && self.may_serve(peer)
-            && let Some((volume, wish)) = self.peers[peer].wishes.pop_front()
+            && let Some((volume, wish)) = self.peers[peer].receiver.read_queue.pop_front()
         {
-            let is_behind = !self.peers[peer].volumes[volume].sparing.held.is_empty();
+            let is_behind = !self.peers[peer].volumes[volume].receiver.throttle.held.is_empty();
             if wish.is_for_resync() && (is_behind || self.spares_applications(volume, peer)) {
-                self.peers[peer].volumes[volume].sparing.held.push_back(wish);
+                self.peers[peer].volumes[volume].receiver.throttle.held.push_back(wish);
             } else {
                 self.grant(volume, peer, wish);
             }
@@ -99,8 +99,8 @@ impl Resource {
     /// True if the next resync request must wait for applications. The need is checked once per tick, and one request
     /// then passes.
     fn spares_applications(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let now = self.now;
-        if let Some((at, is_needed)) = self.peers[peer].volumes[volume].sparing.looked
+        let now = self.out.now;
+        if let Some((at, is_needed)) = self.peers[peer].volumes[volume].receiver.throttle.looked
             && now < at + TICK
         {
             return is_needed;
@@ -109,30 +109,31 @@ impl Resource {
         // Do not throttle a Primary target: its writes to a requested range wait for the reply.
         let is_source = view.conn == ConnectionState::SyncSource && view.peer != Role::Primary;
         let is_needed = is_source && self.is_busy_with_applications(volume, peer);
-        self.peers[peer].volumes[volume].sparing.looked = Some((now, is_needed));
+        self.peers[peer].volumes[volume].receiver.throttle.looked = Some((now, is_needed));
         false
     }
 
     /// When the next held resync request may start.
     pub(in crate::replica) fn sparing_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
-        let Sparing { looked, held } = &self.peers[peer].volumes[volume].sparing;
+        let Sparing { looked, held } = &self.peers[peer].volumes[volume].receiver.throttle;
         looked.filter(|_| !held.is_empty()).map(|(at, _)| at + TICK)
     }
 
     /// The number of resync requests that are queued or held.
     pub(in crate::replica) fn resync_wishes(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        let queued = self.peers[peer].wishes.iter().filter(|(of, wish)| *of == volume && wish.is_for_resync());
-        (queued.count() + self.peers[peer].volumes[volume].sparing.held.len()) as u64
+        let queued =
+            self.peers[peer].receiver.read_queue.iter().filter(|(of, wish)| *of == volume && wish.is_for_resync());
+        (queued.count() + self.peers[peer].volumes[volume].receiver.throttle.held.len()) as u64
     }
 
     /// Drops a volume's queued resync requests after the resync, the connection or the disk has ended.
     pub(in crate::replica) fn forget_resync_wishes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.peers[peer].wishes.retain(|(of, wish)| *of != volume || !wish.is_for_resync());
-        self.peers[peer].volumes[volume].sparing = Sparing::default();
+        self.peers[peer].receiver.read_queue.retain(|(of, wish)| *of != volume || !wish.is_for_resync());
+        self.peers[peer].volumes[volume].receiver.throttle = Sparing::default();
     }
 
     fn may_serve(&self, peer: PeerIndex) -> bool {
         let peer = &self.peers[peer];
-        peer.link().is_some_and(|link| peer.serving_bytes + link.reply_bytes < SERVING_BYTES_MAX)
+        peer.link().is_some_and(|link| peer.receiver.serving_bytes + link.reply_bytes < SERVING_BYTES_MAX)
     }
 }

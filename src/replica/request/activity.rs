@@ -46,11 +46,11 @@ impl Resource {
             let key = (token & !PEER_WRITE) as usize;
             if token & PEER_WRITE == 0 {
                 let key = WriteKey(key);
-                self.writes[key].pin = incarnation;
+                self.requests.writes[key].pin = incarnation;
                 self.submit_write(key);
             } else {
                 let key = PeerWriteKey(key);
-                self.peer_writes[key].pin = incarnation;
+                self.receiver.writes[key].pin = incarnation;
                 self.start_peer_write(key);
             }
         }
@@ -60,6 +60,7 @@ impl Resource {
     /// peer writes fail.
     pub(in crate::replica) fn abandon_activity(&mut self, volume: VolumeIndex) {
         let waiting: Vec<WriteKey> = self
+            .requests
             .writes
             .iter()
             .filter(|(_, write)| write.volume == volume && write.waiting_for_log)

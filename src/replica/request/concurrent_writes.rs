@@ -52,9 +52,10 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::connection::link::Phase;
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
 
@@ -81,7 +82,7 @@ impl Resource {
             let is_agreed = matches!(link.phase, Phase::Up);
             !is_agreed || link.version >= VERSION_MIN
         });
-        let is_allowed = settings.allow_two_primaries && !self.door.is_managed();
+        let is_allowed = settings.allow_two_primaries && !self.lease.gate.is_managed();
         is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
     }
 
@@ -113,9 +114,10 @@ impl Resource {
         };
         let volume = self.volumes.position(|volume| volume.settings.number == number);
         if let (Some(sequence), Some(volume)) = (sequence, volume) {
-            let is_early = is_after(sequence.wrapping_sub(1), self.peers[peer].volumes[volume].peer_sequence);
+            let is_early =
+                is_after(sequence.wrapping_sub(1), self.peers[peer].volumes[volume].connection.peer_sequence);
             if is_early && self.decides(peer) {
-                let now = self.now;
+                let now = self.out.now;
                 if let Some(link) = self.peers[peer].link_mut() {
                     link.early = Some((now, number, packet));
                 }
@@ -128,7 +130,7 @@ impl Resource {
 
     /// Records the highest sequence number received from the peer.
     pub(in crate::replica) fn note_sequence(&mut self, volume: VolumeIndex, peer: PeerIndex, sequence: u32) {
-        let known = &mut self.peers[peer].volumes[volume].peer_sequence;
+        let known = &mut self.peers[peer].volumes[volume].connection.peer_sequence;
         if is_after(sequence, *known) {
             *known = sequence;
         }
@@ -158,40 +160,41 @@ impl Resource {
         range: SectorRange,
     ) -> Option<WriteKey> {
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
-        own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None })
-            .find(|write| matches!(self.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.decides(peer))
+        own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None }).find(|write| {
+            matches!(self.requests.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.decides(peer)
+        })
     }
 
     /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
     /// acknowledges the local write, which may depend on a packet that this node has not read yet.
     pub(in crate::replica) fn is_contested(&self, peer: PeerIndex) -> bool {
         self.role == Role::Primary
-            && self.peer_writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
+            && self.receiver.writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
     }
 
     /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
     pub(in crate::replica) fn contest(&mut self, write: PeerWriteKey, own: WriteKey) {
-        let state = &mut self.peer_writes[write];
+        let state = &mut self.receiver.writes[write];
         state.contest = Some(Contest::Undecided);
         let (peer, epoch) = (state.peer, state.epoch);
-        self.peers[peer].receive.will_not_start(epoch, write);
+        self.peers[peer].receiver.epochs.will_not_start(epoch, write);
         self.drop_content(write);
-        self.writes[own].contenders.push(write);
-        if self.writes[own].local != Local::Running {
+        self.requests.writes[own].contenders.push(write);
+        if self.requests.writes[own].local != Local::Running {
             self.judge_conflict(write, own);
         }
     }
 
     /// Decides the peer writes that conflict with `own`, after `own` has completed on the local disk.
     pub(in crate::replica) fn judge_contenders(&mut self, own: WriteKey) {
-        for write in self.writes[own].contenders.clone() {
+        for write in self.requests.writes[own].contenders.clone() {
             self.judge_conflict(write, own);
         }
     }
 
     fn judge_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
-        let rival = &self.writes[own];
-        let theirs = &self.peer_writes[write];
+        let rival = &self.requests.writes[own];
+        let theirs = &self.receiver.writes[write];
         let (volume, range) = (theirs.volume, theirs.range);
         let is_covered = rival.range.contains(range);
         if rival.local != Local::Done || !self.volumes[volume].has_disk() {
@@ -199,7 +202,7 @@ impl Resource {
         } else if !is_covered {
             self.tell_contender(write, Packet::RetryWrite);
         } else if self.volumes[volume].flushes_data() {
-            self.peer_writes[write].contest = Some(Contest::Flushing { is_over: false });
+            self.receiver.writes[write].contest = Some(Contest::Flushing { is_over: false });
             self.disk_operation(volume, Pending::ContestFlush(write), DiskOperation::Flush { area: Area::Data });
         } else {
             self.tell_contender(write, Packet::Superseded);
@@ -209,26 +212,26 @@ impl Resource {
     /// Fails a conflicting peer write because the local write failed. That write covers nothing, and nothing else will
     /// be written.
     fn fail_contender(&mut self, write: PeerWriteKey) {
-        self.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
-        let range = self.peer_writes[write].range;
+        self.requests.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
+        let range = self.receiver.writes[write].range;
         let (offset, bytes) = (range.start.byte(), range.bytes());
         let reason = "the write that was to come first has failed".into();
         self.finish_peer_write(write, Err(DiskError { operation: "write", offset, bytes, reason }));
     }
 
     fn tell_contender(&mut self, write: PeerWriteKey, word: fn(BlockAck) -> Packet) {
-        let state = &mut self.peer_writes[write];
+        let state = &mut self.receiver.writes[write];
         state.contest = Some(Contest::Told);
         let (volume, peer, range, block_id) = (state.volume, state.peer, state.range, state.block_id);
         let ack = self.block_ack(volume, peer, range, block_id);
         self.send(peer, Stream::Meta, volume, &word(ack));
         let at = &mut self.peers[peer].volumes[volume];
-        at.unacked = at.unacked.saturating_sub(1);
+        at.counters.unacked = at.counters.unacked.saturating_sub(1);
     }
 
     /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
     pub(in crate::replica) fn on_contest_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
-        let state = &self.peer_writes[write];
+        let state = &self.receiver.writes[write];
         let (volume, is_over) = (state.volume, state.contest == Some(Contest::Flushing { is_over: true }));
         let is_wanted = !state.orphaned;
         let failed = result.is_err();
@@ -249,30 +252,30 @@ impl Resource {
 
     /// Drops the peer writes that conflicted with `own` once `own` is acknowledged: the peer has finished them by then.
     pub(in crate::replica) fn dismiss_contenders(&mut self, own: WriteKey) {
-        for write in std::mem::take(&mut self.writes[own].contenders) {
+        for write in std::mem::take(&mut self.requests.writes[own].contenders) {
             self.end_contest(write);
         }
     }
 
     fn end_contest(&mut self, write: PeerWriteKey) {
-        match &mut self.peer_writes[write].contest {
+        match &mut self.receiver.writes[write].contest {
             Some(Contest::Flushing { is_over }) => *is_over = true,
             _ => self.withdraw_peer_write(write),
         }
     }
 
     fn withdraw_peer_write(&mut self, write: PeerWriteKey) {
-        let state = self.peer_writes.remove(write);
+        let state = self.receiver.writes.remove(write);
         let mut steps = Vec::new();
-        self.peers[state.peer].receive.withdraw(state.epoch, &mut steps);
+        self.peers[state.peer].receiver.epochs.withdraw(state.epoch, &mut steps);
         self.perform_epoch_steps(state.peer, steps);
     }
 
     /// Drops a lost peer's conflicting writes, since no decision can be sent any more.
     pub(in crate::replica) fn forget_contenders(&mut self, peer: PeerIndex) {
-        let writes = self.peer_writes.iter().filter(|(_, write)| write.contest.is_some() && write.peer == peer);
+        let writes = self.receiver.writes.iter().filter(|(_, write)| write.contest.is_some() && write.peer == peer);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
-            self.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
+            self.requests.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
             self.end_contest(write);
         }
     }
@@ -280,18 +283,18 @@ impl Resource {
     /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
     pub(in crate::replica) fn pass_local_writes(&mut self, write: PeerWriteKey) {
         let (volume, peer, range) = {
-            let state = &self.peer_writes[write];
+            let state = &self.receiver.writes[write];
             (state.volume, state.peer, state.range)
         };
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite);
         let own: Vec<WriteKey> =
             own.into_iter().filter_map(|it| if let Owner::Write(own) = it { Some(own) } else { None }).collect();
-        let needs_log = self.peer_writes[write].for_diskless;
-        let waiting = own.iter().copied().filter(|own| self.writes[*own].local == Local::Waiting);
+        let needs_log = self.receiver.writes[write].for_diskless;
+        let waiting = own.iter().copied().filter(|own| self.requests.writes[*own].local == Local::Waiting);
         let waiting: Vec<WriteKey> = waiting.collect();
         self.go_behind(volume, &waiting);
         for own in own {
-            if self.writes[own].net[peer] == Net::Retry && self.writes[own].local != Local::Running {
+            if self.requests.writes[own].net[peer] == Net::Retry && self.requests.writes[own].local != Local::Running {
                 self.restart_behind(own);
             }
         }
@@ -304,7 +307,7 @@ impl Resource {
         let list: Vec<_> = writes
             .iter()
             .map(|&write| {
-                let state = &self.writes[write];
+                let state = &self.requests.writes[write];
                 let held = state.held.expect("a write that is not completed holds its interval");
                 (held, state.range, Kind::LocalWrite, Owner::Write(write))
             })
@@ -315,8 +318,8 @@ impl Resource {
         let mut ready = Vec::new();
         let held = self.volumes[volume].conflicts.defer(&list, &mut ready);
         for (write, held) in writes.iter().zip(held) {
-            self.writes[*write].held = Some(held);
-            self.volumes[volume].conflicts.note_wait(held, self.now);
+            self.requests.writes[*write].held = Some(held);
+            self.volumes[volume].conflicts.note_wait(held, self.out.now);
         }
         self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
     }
@@ -326,10 +329,10 @@ impl Resource {
     fn unpin_waiting(&mut self, volume: VolumeIndex, range: SectorRange) {
         for owner in self.volumes[volume].conflicts.holders(range, Kind::LocalWrite) {
             if let Owner::Write(own) = owner
-                && self.writes[own].local == Local::Waiting
-                && self.writes[own].pin.is_some()
+                && self.requests.writes[own].local == Local::Waiting
+                && self.requests.writes[own].pin.is_some()
             {
-                let range = self.writes[own].range;
+                let range = self.requests.writes[own].range;
                 self.mark_out_of_sync(volume, range);
                 self.unpin(own);
             }
@@ -366,7 +369,7 @@ impl Resource {
     /// Restarts a write that got RetryWrite, once its local I/O is done and the conflicting peer write has arrived.
     /// Returns true if a new write has replaced it.
     pub(in crate::replica) fn do_anew(&mut self, write: WriteKey) -> bool {
-        let state = &self.writes[write];
+        let state = &self.requests.writes[write];
         let is_sent_back = state.net.contains(&Net::Retry) && state.local != Local::Running;
         let theirs = |volume: VolumeIndex, range| self.volumes[volume].conflicts.holders(range, Kind::PeerWrite);
         if !is_sent_back || theirs(state.volume, state.range).is_empty() {
@@ -380,7 +383,7 @@ impl Resource {
     /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
     /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
     pub(in crate::replica) fn is_in_the_way(&self, write: WriteKey) -> bool {
-        let state = &self.writes[write];
+        let state = &self.requests.writes[write];
         let is_gone = |peer: PeerIndex| {
             self.peers[peer].link().is_none() && state.epoch[peer].is_none() && self.allows_two_primaries(peer)
         };
@@ -390,7 +393,7 @@ impl Resource {
 
     /// After a disconnect, requeues frozen writes behind the received peer writes that they block.
     pub(in crate::replica) fn make_way(&mut self) {
-        let frozen = self.writes.iter().filter(|(_, write)| write.frozen && !write.completed);
+        let frozen = self.requests.writes.iter().filter(|(_, write)| write.frozen && !write.completed);
         for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
             if self.is_in_the_way(write) {
                 self.restart_behind(write);
@@ -401,19 +404,19 @@ impl Resource {
     /// Replaces a write with a copy queued behind all waiting I/O. Its extents stay pinned, because the disks differ
     /// until it is redone.
     pub(in crate::replica) fn restart_behind(&mut self, old: WriteKey) {
-        let state = &mut self.writes[old];
+        let state = &mut self.requests.writes[old];
         let (volume, range) = (state.volume, state.range);
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
         again.pin = state.pin.take();
         let held = state.held.take().expect("a write that is not completed holds its interval");
         state.completed = true;
-        self.volumes[volume].writes_running -= 1;
-        self.volumes[volume].frozen.retain(|frozen| *frozen != Frozen::Write(old));
-        let new = self.writes.insert(again);
+        self.volumes[volume].requests.writes_running -= 1;
+        self.volumes[volume].requests.frozen.retain(|frozen| *frozen != Frozen::Write(old));
+        let new = self.requests.writes.insert(again);
         self.hand_over_late_reads(old, new);
         self.release_interval(volume, held);
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(new));
-        self.writes[new].held = Some(held);
+        self.requests.writes[new].held = Some(held);
         self.retire(old);
         if now {
             self.admit_write(new);
@@ -422,7 +425,7 @@ impl Resource {
 
     /// After a disconnect, stops writes that got RetryWrite from waiting for a peer write that never arrived.
     pub(in crate::replica) fn give_up_retries(&mut self, peer: PeerIndex) {
-        let writes = self.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
+        let writes = self.requests.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
             self.on_net(write, peer, Net::Lost);
             self.retire(write);

@@ -73,13 +73,13 @@ impl Resource {
         let stable = matches!(view.conn, C::Connected | C::SyncSource | C::PausedSyncS | C::VerifyS | C::VerifyT);
         let state = &self.peers[peer];
         // A pending state change request refers to the state that the peer knows.
-        let asked = state.request.is_some() || state.request_overtaken;
+        let asked = state.changes.request.is_some() || state.changes.request_overtaken;
         stable && view.disk == DiskState::UpToDate && self.version(peer) >= VERSION_MIN && !asked
     }
 
     fn is_congested(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let limits = self.peers[peer].settings.congestion;
-        let in_flight = self.peers[peer].volumes[volume].in_flight_sectors;
+        let in_flight = self.peers[peer].volumes[volume].requests.in_flight_sectors;
         let active = self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.log.pinned_count());
         (limits.fill_sectors > 0 && in_flight >= limits.fill_sectors) || active >= limits.extents as usize
     }
@@ -88,13 +88,14 @@ impl Resource {
         self.close_epoch(peer);
         let view = self.view(volume, peer);
         let at = &mut self.peers[peer].volumes[volume];
-        at.catch_up = CatchUp::Draining;
+        at.requests.catch_up = CatchUp::Draining;
         // Keep the resync UUID: a new one each time would push the target's UUID out of the history.
-        at.keeps_name = matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
+        at.requests.reuses_resync_uuid =
+            matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
         // The target still writes and confirms data already sent. Its other requests are cancelled.
-        at.resync = None;
+        at.resync.running = None;
         self.change_fact(volume, peer, View { conn: ConnectionState::Ahead, ..view });
-        if !self.peers[peer].volumes[volume].keeps_name {
+        if !self.peers[peer].volumes[volume].requests.reuses_resync_uuid {
             self.announce_marks(volume, peer);
         }
     }
@@ -146,26 +147,26 @@ impl Resource {
             return;
         }
         let calm = self.is_calm(volume, peer);
-        let now = self.now;
+        let now = self.out.now;
         let at = &mut self.peers[peer].volumes[volume];
-        if at.catch_up == CatchUp::Draining && calm {
-            at.catch_up = CatchUp::At(now + BREATH);
+        if at.requests.catch_up == CatchUp::Draining && calm {
+            at.requests.catch_up = CatchUp::At(now + BREATH);
         }
-        let CatchUp::At(due) = at.catch_up else { return };
+        let CatchUp::At(due) = at.requests.catch_up else { return };
         if due <= now {
-            at.catch_up = CatchUp::Begun;
+            at.requests.catch_up = CatchUp::Begun;
             self.volumes[volume].after_pages(Then::SourcePages(peer));
-            self.stirred = true;
+            self.out.needs_another_pass = true;
         }
     }
 
     fn is_calm(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let serves = self.resync_reads.iter().any(|(_, read)| read.is_for(volume, peer));
-        self.peers[peer].volumes[volume].in_flight_sectors == 0 && !serves
+        let serves = self.resync.source_reads.iter().any(|(_, read)| read.is_for(volume, peer));
+        self.peers[peer].volumes[volume].requests.in_flight_sectors == 0 && !serves
     }
 
     pub(in crate::replica) fn ahead_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
-        match self.peers[peer].volumes[volume].catch_up {
+        match self.peers[peer].volumes[volume].requests.catch_up {
             CatchUp::At(due) if self.view(volume, peer).conn == ConnectionState::Ahead => Some(due),
             _ => None,
         }
@@ -175,8 +176,8 @@ impl Resource {
     /// finish, and the source's next resync UUID replaces the current one.
     pub(in crate::replica) fn fall_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let at = &mut self.peers[peer].volumes[volume];
-        at.name_is_overtaken = true;
-        if let Some(target) = at.resync.as_mut().and_then(Resync::target) {
+        at.resync.uuid_is_obsolete = true;
+        if let Some(target) = at.resync.running.as_mut().and_then(Resync::target) {
             target.ending = None;
         }
         self.mark_unheard(volume, peer);

@@ -12,10 +12,10 @@ use crate::model::state::DiskState;
 use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation, RequestError};
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::{Request, RequestKind};
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::PEERS_MAX;
-use crate::replica::volume::Pending;
 use crate::wire::packet::ReplicationProtocol;
 
 /// A client flush in progress.
@@ -62,10 +62,10 @@ impl Resource {
             true => Local::Running,
             false => Local::Absent,
         };
-        let fails = self.volumes[volume].is_missing_writes;
-        let covers = self.volumes[volume].writes_cached;
+        let fails = self.volumes[volume].requests.is_missing_writes;
+        let covers = self.volumes[volume].requests.writes_cached;
         let flush = Flush { id, local, covers, fails, is_last_to_fail: fails, epochs, frozen: false, starved: false };
-        let flush = self.volumes[volume].flushes.insert(flush);
+        let flush = self.volumes[volume].requests.flushes.insert(flush);
         if local == Local::Running {
             let operation = DiskOperation::Flush { area: Area::Data };
             self.disk_operation(volume, Pending::LocalFlush(volume, flush), operation);
@@ -80,9 +80,10 @@ impl Resource {
         result: Result<(), crate::replica::event::DiskError>,
     ) {
         let state = &mut self.volumes[volume];
-        if let Some(flush) = state.flushes.get_mut(flush) {
+        if let Some(flush) = state.requests.flushes.get_mut(flush) {
             flush.local = if result.is_ok() { Local::Done } else { Local::Failed };
-            state.writes_flushed = state.writes_flushed.max(if result.is_ok() { flush.covers } else { 0 });
+            state.requests.writes_flushed =
+                state.requests.writes_flushed.max(if result.is_ok() { flush.covers } else { 0 });
         }
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::Flush);
@@ -93,7 +94,7 @@ impl Resource {
     /// Tries to complete all flushes, after an epoch confirmation or a lost connection.
     pub(in crate::replica) fn settle_flushes(&mut self) {
         for volume in self.volumes.indices() {
-            let flushes: Vec<usize> = self.volumes[volume].flushes.iter().map(|(flush, _)| flush).collect();
+            let flushes: Vec<usize> = self.volumes[volume].requests.flushes.iter().map(|(flush, _)| flush).collect();
             for flush in flushes {
                 self.try_complete_flush_now(volume, flush);
             }
@@ -102,14 +103,14 @@ impl Resource {
 
     /// Unfreezes a flush and tries to complete it.
     pub(in crate::replica) fn try_complete_flush(&mut self, volume: VolumeIndex, flush: usize) {
-        if let Some(state) = self.volumes[volume].flushes.get_mut(flush) {
+        if let Some(state) = self.volumes[volume].requests.flushes.get_mut(flush) {
             state.frozen = false;
         }
         self.try_complete_flush_now(volume, flush);
     }
 
     fn try_complete_flush_now(&mut self, volume: VolumeIndex, flush: usize) {
-        let Some(state) = self.volumes[volume].flushes.get(flush) else { return };
+        let Some(state) = self.volumes[volume].requests.flushes.get(flush) else { return };
         if state.frozen || state.local == Local::Running {
             return;
         }
@@ -124,26 +125,26 @@ impl Resource {
         }
         // Epochs also end when their connection does, and then the peer's replica does not count.
         let is_there = self.peers.indices().any(|peer| self.is_good_there(volume, peer));
-        if !is_here && is_there && !fails && !self.volumes[volume].owed.is_empty() {
+        if !is_here && is_there && !fails && !self.volumes[volume].requests.to_retransmit.is_empty() {
             // The peer gets the writes awaiting retransmission once the handshake is done.
             return;
         }
         let saved = is_here || is_there;
         let starves = self.suspended_no_data && !saved && !fails;
         if starves || !self.gate_is_open(volume) {
-            let state = &mut self.volumes[volume].flushes[flush];
+            let state = &mut self.volumes[volume].requests.flushes[flush];
             state.frozen = true;
             state.starved |= starves;
-            self.volumes[volume].frozen.push(Frozen::Flush(flush));
+            self.volumes[volume].requests.frozen.push(Frozen::Flush(flush));
             return;
         }
-        let state = self.volumes[volume].flushes.remove(flush);
+        let state = self.volumes[volume].requests.flushes.remove(flush);
         if starved && !fails && self.reaches_data(volume) {
             // Admit the request again, since a handshake may be in progress.
             let request = Request { id: state.id, volume: volume.0, kind: RequestKind::Flush };
-            return self.volumes[volume].blocked.push_front(request);
+            return self.volumes[volume].requests.blocked.push_front(request);
         }
-        self.volumes[volume].is_missing_writes &= !state.is_last_to_fail;
+        self.volumes[volume].requests.is_missing_writes &= !state.is_last_to_fail;
         if saved && local == Local::Failed {
             self.leave_disk_behind(volume);
         }

@@ -22,6 +22,7 @@ pub(super) mod read;
 pub(super) mod resend;
 pub(super) mod retransmit;
 pub(super) mod send_write;
+pub(super) mod state;
 pub(super) mod transfer;
 
 use bytes::Bytes;
@@ -30,11 +31,12 @@ use super::Resource;
 use super::action::{Action, Area, DiskOperation, RequestError};
 use super::event::{Request, RequestKind};
 use super::settings::PEERS_MAX;
-use super::volume::{Owner, Pending};
+use super::volume::Owner;
 use crate::model::ids::RequestId;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
 use conflicts::{Held, Kind};
 
@@ -165,8 +167,8 @@ impl Resource {
             return self.reply(request.id, Err(RequestError::NotPrimary));
         }
         let volume = VolumeIndex(request.volume);
-        if !self.volumes[volume].blocked.is_empty() || self.must_wait(&request) {
-            self.volumes[volume].blocked.push_back(request);
+        if !self.volumes[volume].requests.blocked.is_empty() || self.must_wait(&request) {
+            self.volumes[volume].requests.blocked.push_back(request);
             return;
         }
         self.begin_request(request);
@@ -176,8 +178,8 @@ impl Resource {
     pub(super) fn is_blocked(&self, volume: VolumeIndex) -> bool {
         self.suspended
             || self.suspended_no_data
-            || self.door.is_frozen()
-            || self.door.is_lapsed(self.now)
+            || self.lease.gate.is_frozen()
+            || self.lease.gate.is_lapsed(self.out.now)
             || self.promotion_is_pending(volume)
             || self.is_undecided(volume)
     }
@@ -191,7 +193,7 @@ impl Resource {
         let exchanging = self.peers.indices().any(|peer| {
             let view = self.view(volume, peer);
             // While the future target may hold the current generation as good, acknowledge no write that it would lack.
-            let equal = self.version(peer) < 96 || self.peers[peer].volumes[volume].target_may_be_done;
+            let equal = self.version(peer) < 96 || self.peers[peer].volumes[volume].handshake.target_may_be_done;
             matches!(view.conn, C::WfBitMapT | C::WfSyncUuid | C::StartingSyncS) || (view.conn == C::WfBitMapS && equal)
         });
         let target_is_pending = self.gate_holds_peer_writes(volume);
@@ -200,16 +202,16 @@ impl Resource {
 
     pub(super) fn settle_blocked(&mut self, volume: VolumeIndex) {
         self.send_owed(volume);
-        if !self.volumes[volume].postponed.is_empty() && !self.is_undecided(volume) {
-            for write in std::mem::take(&mut self.volumes[volume].postponed) {
+        if !self.volumes[volume].requests.postponed.is_empty() && !self.is_undecided(volume) {
+            for write in std::mem::take(&mut self.volumes[volume].requests.postponed) {
                 self.resume_postponed(write);
             }
         }
-        while self.volumes[volume].blocked.front().is_some_and(|request| !self.must_wait(request)) {
-            let request = self.volumes[volume].blocked.pop_front().expect("just seen");
+        while self.volumes[volume].requests.blocked.front().is_some_and(|request| !self.must_wait(request)) {
+            let request = self.volumes[volume].requests.blocked.pop_front().expect("just seen");
             self.begin_request(request);
             // The request may need an activity log record, and `settle_disk` has already run in this pass.
-            self.stirred = true;
+            self.out.needs_another_pass = true;
         }
     }
 
@@ -248,14 +250,14 @@ impl Resource {
     /// Replies to an application. A successful reply is held while the lease is expired, and becomes an error after the
     /// tenure.
     pub(super) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
-        let is_lapsed = self.door.is_lapsed(self.now);
+        let is_lapsed = self.lease.gate.is_lapsed(self.out.now);
         // A Secondary's lease is never renewed, so I/O that was in flight at the demotion would wait forever.
-        let is_over = self.door.is_over() || (is_lapsed && self.role != Role::Primary);
+        let is_over = self.lease.gate.is_over() || (is_lapsed && self.role != Role::Primary);
         let result = if is_over { result.and(Err(RequestError::NotPrimary)) } else { result };
         if result.is_ok() && is_lapsed {
-            return self.held_replies.push((id, result));
+            return self.lease.held_replies.push((id, result));
         }
-        self.actions.push(Action::Reply { id, result });
+        self.out.actions.push(Action::Reply { id, result });
     }
 
     fn begin_write(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange, content: &Content, fua: bool) {
@@ -268,7 +270,7 @@ impl Resource {
         if pieces == 0 {
             return self.reply(id, Ok(Vec::new()));
         }
-        let parent = self.requests.insert(Parent { id, pieces, error: None });
+        let parent = self.requests.parents.insert(Parent { id, pieces, error: None });
         for number in 0..pieces as u64 {
             let start = range.start.0 + number * most;
             let piece = SectorRange { start: Sector(start), sectors: most.min(range.end().0 - start) };
@@ -289,33 +291,33 @@ impl Resource {
     /// The most bytes of this kind of content that the peer accepts in one packet.
     pub(super) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
         match content {
-            Content::Data(_) => u64::from(self.peers[peer].volumes[volume].max_request_bytes),
+            Content::Data(_) => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes),
             Content::Zeroes { unmap } => self.zero_piece_bytes(volume, peer, *unmap),
         }
     }
 
     fn begin_piece(&mut self, parent: usize, volume: VolumeIndex, range: SectorRange, content: Content, fua: bool) {
-        let write = self.writes.insert(Write::new(parent, volume, range, content, fua));
+        let write = self.requests.writes.insert(Write::new(parent, volume, range, content, fua));
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(write));
-        self.writes[write].held = Some(held);
+        self.requests.writes[write].held = Some(held);
         if now {
             self.admit_write(write);
         } else {
-            self.volumes[volume].conflicts.note_wait(held, self.now);
+            self.volumes[volume].conflicts.note_wait(held, self.out.now);
         }
     }
 
     /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
     /// queue. The first attempt is retired when its epoch is confirmed.
     pub(super) fn restart_write(&mut self, old: WriteKey) {
-        let state = &mut self.writes[old];
+        let state = &mut self.requests.writes[old];
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
         let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));
         again.held = Some(held);
         state.completed = true;
-        self.volumes[volume].writes_running -= 1;
+        self.volumes[volume].requests.writes_running -= 1;
         self.dismiss_contenders(old);
-        let write = self.writes.insert(again);
+        let write = self.requests.writes.insert(again);
         self.hand_over_late_reads(old, write);
         self.volumes[volume].conflicts.hand_over(held, Owner::Write(write));
         self.admit_write(write);
@@ -323,9 +325,9 @@ impl Resource {
 
     /// Continues a write whose range lock is granted: pins its extents and submits it, or waits for the activity log.
     pub(super) fn admit_write(&mut self, write: WriteKey) {
-        let Some(state) = self.writes.get(write) else { return };
+        let Some(state) = self.requests.writes.get(write) else { return };
         let (volume, range, pin) = (state.volume, state.range, state.pin);
-        let waits_elsewhere = state.waiting_for_log || self.volumes[volume].postponed.contains(&write);
+        let waits_elsewhere = state.waiting_for_log || self.volumes[volume].requests.postponed.contains(&write);
         if state.local != Local::Waiting || waits_elsewhere || !self.has_its_sectors(write) {
             // The write was woken twice, or has since let a peer write pass.
             return;
@@ -337,16 +339,16 @@ impl Resource {
             return self.submit_write(write);
         }
         if self.begin_activity(volume, activity::token_of_write(write), range) {
-            self.writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
+            self.requests.writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
             self.submit_write(write);
         } else {
-            self.writes[write].waiting_for_log = true;
+            self.requests.writes[write].waiting_for_log = true;
         }
     }
 
     /// Resumes a write that waited for `is_undecided` to clear. The disk in whose log it was pinned may be gone.
     fn resume_postponed(&mut self, write: WriteKey) {
-        let Write { volume, pin, .. } = self.writes[write];
+        let Write { volume, pin, .. } = self.requests.writes[write];
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         if pin.is_some() && pin == incarnation && self.has_its_sectors(write) {
             self.submit_write(write);
@@ -357,13 +359,13 @@ impl Resource {
     }
 
     fn has_its_sectors(&self, write: WriteKey) -> bool {
-        let state = &self.writes[write];
+        let state = &self.requests.writes[write];
         state.held.is_some_and(|held| self.volumes[state.volume].conflicts.is_running(held))
     }
 
     /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
     pub(super) fn unpin(&mut self, write: WriteKey) {
-        let state = &mut self.writes[write];
+        let state = &mut self.requests.writes[write];
         let (volume, range) = (state.volume, state.range);
         if let Some(incarnation) = state.pin.take() {
             self.end_activity(volume, incarnation, range);
@@ -372,27 +374,27 @@ impl Resource {
 
     /// Submits a write to the local disk and the peers, once it has its range and extents.
     pub(super) fn submit_write(&mut self, write: WriteKey) {
-        let Write { volume, range, .. } = self.writes[write];
-        self.writes[write].waiting_for_log = false;
+        let Write { volume, range, .. } = self.requests.writes[write];
+        self.requests.writes[write].waiting_for_log = false;
         if !self.has_its_sectors(write) {
             // A peer write passed it while it waited for the log.
             return self.unpin(write);
         }
         if self.is_undecided(volume) {
-            self.volumes[volume].postponed.push(write);
+            self.volumes[volume].requests.postponed.push(write);
             return;
         }
-        self.volumes[volume].writes_running += 1;
+        self.volumes[volume].requests.writes_running += 1;
         for peer in self.peers.indices() {
             self.submit_to_peer(write, volume, peer, range);
         }
         if self.volumes[volume].has_disk() {
             self.submit_to_disk(write, volume, range);
         } else {
-            self.writes[write].local = Local::Absent;
+            self.requests.writes[write].local = Local::Absent;
             // Only the peer gets this write, so the detached local disk is outdated from now on.
-            let sent = self.writes[write].net.iter().any(|net| *net != Net::NotSent);
-            self.volumes[volume].left_behind |= sent;
+            let sent = self.requests.writes[write].net.iter().any(|net| *net != Net::NotSent);
+            self.volumes[volume].generations.disk_missed_writes |= sent;
         }
         self.try_complete(write);
     }
@@ -402,7 +404,7 @@ impl Resource {
             self.relieve_congestion(volume, peer);
         }
         let view = self.view(volume, peer);
-        if view.replicates() && self.piece_limit(volume, peer, &self.writes[write].content) < range.bytes() {
+        if view.replicates() && self.piece_limit(volume, peer, &self.requests.writes[write].content) < range.bytes() {
             // The write was split before this peer connected or reported its limit.
             let reason = format!("a pending write of {} bytes exceeds the limit of this peer", range.bytes());
             self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
@@ -420,9 +422,9 @@ impl Resource {
     }
 
     fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
-        let fua = self.writes[write].fua;
+        let fua = self.requests.writes[write].fua;
         let offset = range.start.byte();
-        let operation = match &self.writes[write].content {
+        let operation = match &self.requests.writes[write].content {
             Content::Data(payload) => {
                 DiskOperation::Write { area: Area::Data, offset, payload: payload.clone(), preflush: false, fua }
             }
@@ -430,7 +432,7 @@ impl Resource {
                 DiskOperation::Zero { area: Area::Data, offset, bytes: range.bytes(), unmap: *unmap, fua }
             }
         };
-        self.writes[write].local = Local::Running;
+        self.requests.writes[write].local = Local::Running;
         self.volumes[volume].counters.sectors_written += range.sectors;
         self.disk_operation(volume, Pending::LocalWrite(write), operation);
     }
@@ -443,7 +445,7 @@ impl Resource {
             self.ask_disk(volume, ticket, operation);
         } else {
             self.pending[ticket.0 as usize].since = None;
-            self.stirred = true;
+            self.out.needs_another_pass = true;
         }
     }
 

@@ -19,11 +19,12 @@ use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation, RequestError};
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::settings::ReadBalancing;
 use crate::replica::state::View;
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, ReadReply};
 
@@ -91,7 +92,7 @@ impl Resource {
         }
         let left = pieces.len();
         assert!(left < 1 << 12, "a request is at most 64 MiB: 2048 pieces of 32 KiB");
-        let read = self.reads.insert(Read { id, volume, pieces, left, failed: None });
+        let read = self.requests.reads.insert(Read { id, volume, pieces, left, failed: None });
         for piece in 0..left {
             self.start_piece(read, piece);
         }
@@ -100,24 +101,24 @@ impl Resource {
     fn remote_read_bytes(&self, volume: VolumeIndex) -> u64 {
         let connected = self.peers.indices().filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
         connected
-            .map(|peer| u64::from(self.peers[peer].volumes[volume].max_request_bytes))
+            .map(|peer| u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes))
             .min()
             .map_or(PIECE_BYTES, |bytes| bytes.max(32 << 10))
     }
 
     pub(in crate::replica) fn read_volume(&self, key: usize) -> VolumeIndex {
-        self.reads[key >> 12].volume
+        self.requests.reads[key >> 12].volume
     }
 
     /// The number of application reads without a reply.
     pub(in crate::replica) fn reads_pending(&self, volume: VolumeIndex) -> usize {
-        let late = self.late_reads.iter().filter(|read| read.volume == volume).count();
-        late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
+        let late = self.requests.late_reads.iter().filter(|read| read.volume == volume).count();
+        late + self.requests.reads.iter().filter(|(_, read)| read.volume == volume).count()
     }
 
     /// The number of read pieces requested from the peer and still outstanding.
     pub(in crate::replica) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        let reads = self.reads.iter().filter(|(_, read)| read.volume == volume);
+        let reads = self.requests.reads.iter().filter(|(_, read)| read.volume == volume);
         reads.flat_map(|(_, read)| &read.pieces).filter(|(_, piece, ..)| piece.is_asked_of(peer)).count() as u64
     }
 
@@ -160,13 +161,13 @@ impl Resource {
             ReadBalancing::PreferLocal => false,
             ReadBalancing::PreferRemote => true,
             ReadBalancing::RoundRobin => {
-                let turn = &mut self.volumes[volume].peers_turn;
+                let turn = &mut self.volumes[volume].requests.reads_from_peer_next;
                 *turn = !*turn;
                 !*turn
             }
             ReadBalancing::LeastPending => {
                 let at = &self.peers[peer].volumes[volume];
-                let there = at.pending_acks + self.remote_pieces(volume, peer) + self.served(volume, peer).0;
+                let there = at.counters.pending_acks + self.remote_pieces(volume, peer) + self.served(volume, peer).0;
                 self.volumes[volume].in_flight as u64 > there
             }
             ReadBalancing::Striping(shift) => range.start.0 >> shift & 1 == 1,
@@ -183,11 +184,11 @@ impl Resource {
                 && write.range.overlaps(range)
                 && matches!(write.net[peer], Net::Sent | Net::Accepted | Net::Retry)
         };
-        same && !self.writes.iter().any(|(_, write)| is_on_its_way(write))
+        same && !self.requests.writes.iter().any(|(_, write)| is_on_its_way(write))
     }
 
     fn start_piece(&mut self, read: usize, piece: usize) {
-        let Some(state) = self.reads.get(read) else { return };
+        let Some(state) = self.requests.reads.get(read) else { return };
         if self.role != Role::Primary {
             // A demotion does not wait for reads, and a Secondary's disk may be stale although it says UpToDate.
             return self.end_piece(read, piece, Err(RequestError::NotPrimary));
@@ -196,28 +197,28 @@ impl Resource {
         let (range, _, local_failed, remote_failed) = state.pieces[piece].clone();
         let balanced = !local_failed && !remote_failed && self.prefers_peer(volume, range);
         if !local_failed && !balanced && self.may_read_locally(volume, range) {
-            self.reads[read].pieces[piece].1 = Piece::Local;
+            self.requests.reads[read].pieces[piece].1 = Piece::Local;
             self.volumes[volume].counters.sectors_read += range.sectors;
             for peer in self.peers.iter_mut() {
-                peer.volumes[volume].application_sectors += range.sectors;
+                peer.volumes[volume].counters.application_sectors += range.sectors;
             }
             let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
             return self.disk_operation(volume, Pending::LocalRead(key(read, piece)), operation);
         }
         if let Some(peer) = self.good_peer(volume).filter(|_| !remote_failed) {
-            if !self.volumes[volume].owed.is_empty() {
+            if !self.volumes[volume].requests.to_retransmit.is_empty() {
                 // The read must not overtake the writes awaiting retransmission.
-                self.reads[read].pieces[piece].1 = Piece::Waiting;
-                return self.volumes[volume].frozen.push(Frozen::Read(key(read, piece)));
+                self.requests.reads[read].pieces[piece].1 = Piece::Waiting;
+                return self.volumes[volume].requests.frozen.push(Frozen::Read(key(read, piece)));
             }
             self.note_asked(read, piece, peer);
             let block_id = BlockId::from_u64(key(read, piece) as u64);
             let request = BlockRequest { sector: range.start, block_id, bytes: range.bytes() as u32 };
             return self.send(peer, Stream::Data, volume, &Packet::DataRequest(request));
         }
-        self.reads[read].pieces[piece].1 = Piece::Waiting;
+        self.requests.reads[read].pieces[piece].1 = Piece::Waiting;
         if self.suspended_no_data {
-            self.volumes[volume].frozen.push(Frozen::Read(key(read, piece)));
+            self.volumes[volume].requests.frozen.push(Frozen::Read(key(read, piece)));
             return;
         }
         let error = if local_failed || remote_failed { RequestError::Disk } else { RequestError::NoData };
@@ -226,8 +227,8 @@ impl Resource {
 
     /// Records when a read piece was requested from the peer, for `ko-count`.
     fn note_asked(&mut self, read: usize, piece: usize, peer: PeerIndex) {
-        let since = self.now;
-        self.reads[read].pieces[piece].1 = Piece::Remote { peer, since };
+        let since = self.out.now;
+        self.requests.reads[read].pieces[piece].1 = Piece::Remote { peer, since };
         if let Some(link) = self.peers[peer].link_mut() {
             link.reads_asked.insert((since, key(read, piece)));
         }
@@ -235,7 +236,7 @@ impl Resource {
 
     /// Stops the `ko-count` timer of a piece that the peer has replied to, or never will.
     fn forget_asked(&mut self, read: usize, piece: usize) {
-        if let Piece::Remote { peer, since } = self.reads[read].pieces[piece].1
+        if let Piece::Remote { peer, since } = self.requests.reads[read].pieces[piece].1
             && let Some(link) = self.peers[peer].link_mut()
         {
             link.reads_asked.remove(&(since, key(read, piece)));
@@ -246,18 +247,18 @@ impl Resource {
     pub(in crate::replica) fn restart_read(&mut self, key: usize) {
         let (read, piece) = (key >> 12, key & 0xfff);
         if self.suspended_no_data {
-            let volume = self.reads[read].volume;
-            self.volumes[volume].frozen.push(Frozen::Read(key));
+            let volume = self.requests.reads[read].volume;
+            self.volumes[volume].requests.frozen.push(Frozen::Read(key));
             return;
         }
-        let (_, _, local_failed, remote_failed) = &mut self.reads[read].pieces[piece];
+        let (_, _, local_failed, remote_failed) = &mut self.requests.reads[read].pieces[piece];
         (*local_failed, *remote_failed) = (false, false);
         self.start_piece(read, piece);
     }
 
     pub(in crate::replica) fn on_local_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
         let (read, piece) = (key >> 12, key & 0xfff);
-        let (volume, range) = (self.reads[read].volume, self.reads[read].pieces[piece].0);
+        let (volume, range) = (self.requests.reads[read].volume, self.requests.reads[read].pieces[piece].0);
         match result {
             // A flush that failed meanwhile may have lost acknowledged writes.
             Ok(_) if !self.may_read_locally(volume, range) && self.good_peer(volume).is_some() => {
@@ -265,7 +266,7 @@ impl Resource {
             }
             Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
             Err(error) => {
-                self.reads[read].pieces[piece].2 = true;
+                self.requests.reads[read].pieces[piece].2 = true;
                 // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
                 // would suppress the announcement of later writes.
                 let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
@@ -281,7 +282,7 @@ impl Resource {
     fn remote_piece(&self, peer: PeerIndex, block_id: BlockId, sector: Sector) -> Option<(usize, usize)> {
         let key = usize::try_from(block_id.to_u64()).ok()?;
         let (read, piece) = (key >> 12, key & 0xfff);
-        let state = self.reads.get(read)?.pieces.get(piece)?;
+        let state = self.requests.reads.get(read)?.pieces.get(piece)?;
         (state.1.is_asked_of(peer) && state.0.start == sector).then_some((read, piece))
     }
 
@@ -290,12 +291,12 @@ impl Resource {
             let reason = format!("unexpected reply to a read of {}", reply.sector);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
-        let range = self.reads[read].pieces[piece].0;
+        let range = self.requests.reads[read].pieces[piece].0;
         if range.bytes() != reply.payload.len() as u64 || !self.digest_is_right(peer, &reply.digest, &reply.payload) {
             let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
-        self.peers[peer].volumes[volume].sectors_received += range.sectors;
+        self.peers[peer].volumes[volume].counters.sectors_received += range.sectors;
         self.forget_asked(read, piece);
         self.end_piece(read, piece, Ok(reply.payload));
     }
@@ -303,7 +304,7 @@ impl Resource {
     pub(in crate::replica) fn on_data_refused(&mut self, _volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some((read, piece)) = self.remote_piece(peer, ack.block_id, ack.sector) {
             self.forget_asked(read, piece);
-            self.reads[read].pieces[piece].3 = true;
+            self.requests.reads[read].pieces[piece].3 = true;
             self.start_piece(read, piece);
         }
     }
@@ -311,6 +312,7 @@ impl Resource {
     /// Restarts the read pieces that were outstanding at a lost peer.
     pub(in crate::replica) fn give_up_remote_reads(&mut self, peer: PeerIndex) {
         let lost: Vec<(usize, usize)> = self
+            .requests
             .reads
             .iter()
             .flat_map(|(read, state)| {
@@ -325,7 +327,7 @@ impl Resource {
     }
 
     fn end_piece(&mut self, read: usize, piece: usize, result: Result<Bytes, RequestError>) {
-        let state = &mut self.reads[read];
+        let state = &mut self.requests.reads[read];
         match result {
             Ok(bytes) => state.pieces[piece].1 = Piece::Done(bytes),
             Err(error) => {
@@ -337,7 +339,7 @@ impl Resource {
         if state.left > 0 {
             return;
         }
-        let state = self.reads.remove(read);
+        let state = self.requests.reads.remove(read);
         if let Some(error) = state.failed {
             return self.reply(state.id, Err(error));
         }
@@ -350,7 +352,7 @@ impl Resource {
         let bytes = bytes.collect();
         match seen.is_empty() {
             true => self.reply(state.id, Ok(bytes)),
-            false => self.late_reads.push(LateRead { id: state.id, volume: state.volume, bytes, seen }),
+            false => self.requests.late_reads.push(LateRead { id: state.id, volume: state.volume, bytes, seen }),
         }
     }
 
@@ -358,36 +360,40 @@ impl Resource {
     fn unanswered_writes(&self, volume: VolumeIndex, range: SectorRange) -> Vec<WriteKey> {
         let holders = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
-        writes.filter(|write| self.writes[*write].local != Local::Waiting || self.writes[*write].is_repeated).collect()
+        writes
+            .filter(|write| {
+                self.requests.writes[*write].local != Local::Waiting || self.requests.writes[*write].is_repeated
+            })
+            .collect()
     }
 
     /// Releases the reads that waited for this write piece. If it failed they fail too, since its data may be on no
     /// surviving replica.
     pub(in crate::replica) fn answer_late_reads(&mut self, write: WriteKey, failure: Option<RequestError>) {
-        if self.late_reads.is_empty() {
+        if self.requests.late_reads.is_empty() {
             return;
         }
         let is_due = |read: &mut LateRead| {
             let has_seen = read.seen.extract_if(.., |seen| *seen == write).count() > 0;
             has_seen && (read.seen.is_empty() || failure.is_some())
         };
-        for read in self.late_reads.extract_if(.., is_due).collect::<Vec<_>>() {
+        for read in self.requests.late_reads.extract_if(.., is_due).collect::<Vec<_>>() {
             self.reply(read.id, failure.map_or(Ok(read.bytes), Err));
         }
     }
 
     /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
     pub(in crate::replica) fn hand_over_late_reads(&mut self, old: WriteKey, new: WriteKey) {
-        self.writes[new].is_repeated = true;
-        let seen = self.late_reads.iter_mut().flat_map(|read| &mut read.seen);
+        self.requests.writes[new].is_repeated = true;
+        let seen = self.requests.late_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
     }
 
     /// Fails all reads in progress, because the tenure has ended.
     pub(in crate::replica) fn fail_reads(&mut self) {
         // A disk read may not complete until the next tenure.
-        self.reads.iter_mut().for_each(|(_, read)| read.failed = Some(RequestError::NotPrimary));
-        for read in std::mem::take(&mut self.late_reads) {
+        self.requests.reads.iter_mut().for_each(|(_, read)| read.failed = Some(RequestError::NotPrimary));
+        for read in std::mem::take(&mut self.requests.late_reads) {
             self.reply(read.id, Err(RequestError::NotPrimary));
         }
     }

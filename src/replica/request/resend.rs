@@ -55,7 +55,7 @@ impl Resource {
                 && state.disk.as_ref().is_some_and(|disk| !disk.crashed_primary)
                 && self.own_tuple(volume, peer).is_some_and(is_equal)
         };
-        let waits = self.role == Role::Primary && self.peers[peer].loss_told && !self.own_loss_told;
+        let waits = self.role == Role::Primary && self.peers[peer].lease.loss_reported && !self.lease.own_loss_reported;
         waits && self.commands.demotion.is_none() && self.volumes.indices().all(is_unchanged)
     }
 
@@ -74,7 +74,7 @@ impl Resource {
 
     /// True if any two acknowledged writes in the list overlap.
     fn overlap(&self, writes: &[WriteKey]) -> bool {
-        let answered = writes.iter().map(|write| &self.writes[*write]).filter(|write| write.completed);
+        let answered = writes.iter().map(|write| &self.requests.writes[*write]).filter(|write| write.completed);
         let mut places: Vec<_> =
             answered.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
         places.sort_unstable();
@@ -89,7 +89,7 @@ impl Resource {
     /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
     /// set, so it may need no resync or UUID repair.
     pub(in crate::replica) fn may_go_on_with(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
-        !self.peers[peer].loss_told || outcome == Outcome::NoSync && verdict.repair.is_none()
+        !self.peers[peer].lease.loss_reported || outcome == Outcome::NoSync && verdict.repair.is_none()
     }
 
     /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
@@ -102,7 +102,7 @@ impl Resource {
             self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_in_step(volume, peer)
         };
         let is_too_long = |write: &WriteKey| {
-            let write = &self.writes[*write];
+            let write = &self.requests.writes[*write];
             self.piece_limit(write.volume, peer, &write.content) < write.range.bytes()
         };
         let is_back = volumes().all(|volume| self.is_in_step(volume, peer));
@@ -125,10 +125,10 @@ impl Resource {
             self.on_epoch_confirmed(peer, std::mem::take(&mut writes));
         }
         self.send_in_order(peer, writes);
-        self.peers[peer].volumes.iter_mut().for_each(|at| at.generation_due = false);
-        self.peers[peer].loss_told = false;
-        self.actions.push(Action::TellReturn { peer: peer.0 });
-        self.stirred = true;
+        self.peers[peer].volumes.iter_mut().for_each(|at| at.handshake.generation_due = false);
+        self.peers[peer].lease.loss_reported = false;
+        self.out.actions.push(Action::TellReturn { peer: peer.0 });
+        self.out.needs_another_pass = true;
     }
 
     /// Marks the kept writes out of sync instead of resending them. For use during a state change; `stop_keeping`
@@ -146,7 +146,7 @@ impl Resource {
         if self.peers[peer].kept.take().is_some() {
             let reason = "what it lacks is not sent again, and is compared when the cluster knows of its loss";
             self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
-            self.stirred = true;
+            self.out.needs_another_pass = true;
         }
     }
 }

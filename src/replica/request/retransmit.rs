@@ -20,7 +20,7 @@ use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 impl Resource {
     /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
     pub(in crate::replica) fn is_only_there(&self, write: WriteKey, peer: PeerIndex) -> bool {
-        let state = &self.writes[write];
+        let state = &self.requests.writes[write];
         state.completed
             && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
             && !self.is_saved_here(write)
@@ -32,17 +32,17 @@ impl Resource {
         if !self.is_only_there(write, peer) {
             return false;
         }
-        let Write { volume, range, .. } = self.writes[write];
+        let Write { volume, range, .. } = self.requests.writes[write];
         self.mark_out_of_sync(volume, range);
         // The local disk may lack it too, and is compared before it is trusted.
-        self.writes[write].local = Local::Absent;
-        self.volumes[volume].owed.push(write);
+        self.requests.writes[write].local = Local::Absent;
+        self.volumes[volume].requests.to_retransmit.push(write);
         true
     }
 
     /// Retransmits the kept writes to an UpToDate peer, before any other read, write or resync I/O goes there.
     pub(in crate::replica) fn send_owed(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].owed.is_empty() || self.is_undecided(volume) {
+        if self.volumes[volume].requests.to_retransmit.is_empty() || self.is_undecided(volume) {
             return;
         }
         if self.volumes[volume].disk_state == DiskState::UpToDate {
@@ -53,11 +53,11 @@ impl Resource {
             view.replicates() && view.pdsk == DiskState::UpToDate
         };
         let Some(peer) = self.peers.indices().find(is_good) else { return };
-        if self.peers[peer].volumes[volume].wrote_too {
+        if self.peers[peer].volumes[volume].requests.peer_was_primary {
             // One of the peer's own writes may be newer.
             return self.give_up_owed(volume);
         }
-        let owed = std::mem::take(&mut self.volumes[volume].owed);
+        let owed = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
         self.log(
             LogLevel::Info,
             format!("retransmitting {} acknowledged writes that the peer had not confirmed", owed.len()),
@@ -76,18 +76,18 @@ impl Resource {
                 self.close_epoch(peer);
             }
             last = epoch;
-            self.send_again(write, self.writes[write].volume, peer);
+            self.send_again(write, self.requests.writes[write].volume, peer);
         }
         self.close_epoch(peer);
         let epoch = self.peers[peer].log.open();
-        let flushes = self.volumes.iter_mut().flat_map(|volume| &mut volume.flushes);
+        let flushes = self.volumes.iter_mut().flat_map(|volume| &mut volume.requests.flushes);
         flushes.for_each(|(_, flush)| flush.wait_for(peer, epoch));
     }
 
     fn send_again(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
-        let range = self.writes[write].range;
-        if self.piece_limit(volume, peer, &self.writes[write].content) < range.bytes() {
-            self.writes[write].net[peer] = Net::Lost;
+        let range = self.requests.writes[write].range;
+        if self.piece_limit(volume, peer, &self.requests.writes[write].content) < range.bytes() {
+            self.requests.writes[write].net[peer] = Net::Lost;
             self.note_missing(volume);
             return self.retire(write);
         }
@@ -96,7 +96,7 @@ impl Resource {
 
     /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.
     pub(in crate::replica) fn give_up_owed(&mut self, volume: VolumeIndex) {
-        if !self.volumes[volume].owed.is_empty() {
+        if !self.volumes[volume].requests.to_retransmit.is_empty() {
             self.note_missing(volume);
             self.forget_owed(volume);
         }
@@ -105,7 +105,7 @@ impl Resource {
     /// Drops the writes awaiting retransmission without reporting a loss, and resumes the reads and flushes that waited
     /// for them.
     pub(in crate::replica) fn forget_owed(&mut self, volume: VolumeIndex) {
-        let owed = std::mem::take(&mut self.volumes[volume].owed);
+        let owed = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
         if owed.is_empty() {
             return;
         }
@@ -122,8 +122,8 @@ impl Resource {
     /// Records that an acknowledged write may be on no disk. Every flush in progress fails, and so does the next one.
     pub(in crate::replica) fn note_missing(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
-        state.is_missing_writes = true;
-        state.flushes.iter_mut().for_each(|(_, flush)| flush.fail());
+        state.requests.is_missing_writes = true;
+        state.requests.flushes.iter_mut().for_each(|(_, flush)| flush.fail());
         let number = state.settings.number;
         self.log(LogLevel::Error, format!("volume {number}: an acknowledged write may be lost"));
     }

@@ -17,7 +17,7 @@ impl Resource {
     /// How many bytes of zeroes one packet to this peer may cover.
     pub(in crate::replica) fn zero_piece_bytes(&self, volume: VolumeIndex, peer: PeerIndex, unmap: bool) -> u64 {
         match self.zero_packet(peer, unmap) {
-            ZeroPacket::Data => u64::from(self.peers[peer].volumes[volume].max_request_bytes),
+            ZeroPacket::Data => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes),
             ZeroPacket::Trim | ZeroPacket::Zeroes if self.has_feature(peer, Features::WSAME) => 64 << 20,
             ZeroPacket::Trim | ZeroPacket::Zeroes => ZERO_PIECE_BYTES_OLD,
         }
@@ -40,18 +40,18 @@ impl Resource {
         if self.peers[peer].log.open_writes() >= self.epoch_writes_max(peer) {
             self.close_epoch(peer);
         }
-        let epoch = self.peers[peer].log.add(write, self.now);
-        let state = &mut self.writes[write];
+        let epoch = self.peers[peer].log.add(write, self.out.now);
+        let state = &mut self.requests.writes[write];
         state.epoch[peer] = Some(epoch);
         state.net[peer] = Net::Sent;
         let (range, fua, content) = (state.range, state.fua, state.content.clone());
         let at = &mut self.peers[peer].volumes[volume];
-        at.sequence = at.sequence.wrapping_add(1);
-        at.pending_acks += 1;
-        at.in_flight_sectors += range.sectors;
-        at.sectors_sent += range.sectors;
-        at.application_sectors += range.sectors;
-        let sequence = at.sequence;
+        at.connection.sequence = at.connection.sequence.wrapping_add(1);
+        at.counters.pending_acks += 1;
+        at.requests.in_flight_sectors += range.sectors;
+        at.counters.sectors_sent += range.sectors;
+        at.counters.application_sectors += range.sectors;
+        let sequence = at.connection.sequence;
         let flags = self.data_flags(volume, peer, fua);
         let packet = self.write_packet(write, peer, range, content, flags, sequence);
         self.send(peer, Stream::Data, volume, &packet);
@@ -125,7 +125,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_handed_to_socket(&mut self, write: WriteKey, peer: PeerIndex) {
-        if self.writes[write].net[peer] == Net::Sent {
+        if self.requests.writes[write].net[peer] == Net::Sent {
             self.on_net(write, peer, Net::Accepted);
         }
     }

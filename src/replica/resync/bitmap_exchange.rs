@@ -97,10 +97,10 @@ impl Resource {
         let (bits, version) = (disk.bitmap.blocks(), self.version(peer));
         if conn == ConnectionState::WfBitMapT {
             let is_full = self.bits_left(volume, peer) == bits;
-            self.peers[peer].volumes[volume].their_bits = (!is_full).then(|| Box::new(Bitmap::new(bits, 1)));
+            self.peers[peer].volumes[volume].resync.source_bitmap = (!is_full).then(|| Box::new(Bitmap::new(bits, 1)));
         }
         let receiver = Some(BitmapReceiver::new(bits, version));
-        self.peers[peer].volumes[volume].exchange = Some(Exchange { sender: None, receiver, may_answer: false });
+        self.peers[peer].volumes[volume].resync.exchange = Some(Exchange { sender: None, receiver, may_answer: false });
         if conn == ConnectionState::WfBitMapS {
             self.send_bitmap(volume, peer);
         } else if !Mutant::TargetNotInconsistentFirst.active() {
@@ -113,7 +113,7 @@ impl Resource {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let use_rle = self.peers[peer].settings.use_rle;
         let sender = BitmapSender::new(disk.bitmap.blocks(), self.version(peer), use_rle);
-        if let Some(exchange) = self.peers[peer].volumes[volume].exchange.as_mut() {
+        if let Some(exchange) = self.peers[peer].volumes[volume].resync.exchange.as_mut() {
             exchange.sender = Some(sender);
         }
         self.pump_bitmap(volume, peer);
@@ -124,13 +124,13 @@ impl Resource {
         let node = self.peers[peer].settings.node_id.index();
         let most = if self.has_feature(peer, Features::WORDS) { QUEUED_BYTES_MAX } else { u64::MAX };
         while self.backlog(peer) < most {
-            let Some(exchange) = self.peers[peer].volumes[volume].exchange.as_mut() else { return };
+            let Some(exchange) = self.peers[peer].volumes[volume].resync.exchange.as_mut() else { return };
             let Some(sender) = exchange.sender.as_mut() else { return };
             let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
             let slot = Slot { bitmap: &disk.bitmap, slot: disk.slot(node) };
             match sender.next(&slot) {
                 Some(packet) => {
-                    self.peers[peer].volumes[volume].exchange_progress = self.now;
+                    self.peers[peer].volumes[volume].resync.exchange_progress = self.out.now;
                     self.send(peer, Stream::Data, volume, &packet);
                 }
                 None => {
@@ -142,14 +142,14 @@ impl Resource {
     }
 
     pub(in crate::replica) fn is_sending_bitmap(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.peers[peer].volumes[volume].exchange.as_ref().is_some_and(|exchange| exchange.sender.is_some())
+        self.peers[peer].volumes[volume].resync.exchange.as_ref().is_some_and(|exchange| exchange.sender.is_some())
     }
 
     /// Moves a target to `WfSyncUuid` after its whole bitmap is queued.
     fn on_bitmap_sent(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         if view.conn == ConnectionState::WfBitMapT {
-            self.peers[peer].volumes[volume].exchange = None;
+            self.peers[peer].volumes[volume].resync.exchange = None;
             self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
         }
     }
@@ -157,12 +157,13 @@ impl Resource {
     /// Merges one packet of the peer's bitmap.
     pub(in crate::replica) fn on_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: &Packet) {
         let node = self.peers[peer].settings.node_id.index();
-        self.peers[peer].volumes[volume].exchange_progress = self.now;
+        self.peers[peer].volumes[volume].resync.exchange_progress = self.out.now;
         let at = &self.peers[peer].volumes[volume];
         // A peer whose attach has no reply yet decided from an older state packet, and would not send the bitmap again.
-        let is_late = (at.gave_up_resync && at.deferred_state.is_none()) || !self.volumes[volume].has_disk();
-        let crate::replica::connection::link::PeerVolume { exchange, their_bits, .. } =
-            &mut self.peers[peer].volumes[volume];
+        let is_late =
+            (at.resync.was_aborted && at.handshake.deferred_state.is_none()) || !self.volumes[volume].has_disk();
+        let super::state::PeerVolumeResync { exchange, source_bitmap: their_bits, .. } =
+            &mut self.peers[peer].volumes[volume].resync;
         let Some(exchange) = exchange.as_mut() else {
             if is_late {
                 // The packet was in flight when the local disk was lost.
@@ -193,7 +194,7 @@ impl Resource {
 
     /// Records a range that the source writes without replicating it to this node.
     pub(in crate::replica) fn note_their_change(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        match self.peers[peer].volumes[volume].their_bits.as_mut() {
+        match self.peers[peer].volumes[volume].resync.source_bitmap.as_mut() {
             Some(bitmap) => {
                 let (first, end) = range.blocks_touched();
                 bitmap.set_range(0, first, end);
@@ -206,7 +207,7 @@ impl Resource {
     /// node becomes the target: the source has them on disk and resends them on every connect.
     pub(in crate::replica) fn take_their_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let node = self.peers[peer].settings.node_id.index();
-        let theirs = self.peers[peer].volumes[volume].their_bits.take();
+        let theirs = self.peers[peer].volumes[volume].resync.source_bitmap.take();
         if let (Some(theirs), Some(disk)) = (theirs, self.volumes[volume].disk.as_mut()) {
             let slot = disk.slot(node);
             disk.bitmap.merge(slot, &theirs, 0);
@@ -220,7 +221,7 @@ impl Resource {
         if !self.lets_resync_begin(volume, peer, Handler::BeforeResyncTarget) {
             return;
         }
-        match self.peers[peer].volumes[volume].keeps_first {
+        match self.peers[peer].volumes[volume].split_brain.needs_snapshot {
             true => self.begin_snapshot(volume, peer),
             false => self.has_kept(volume, peer),
         }
@@ -230,8 +231,8 @@ impl Resource {
     pub(in crate::replica) fn has_kept(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
-        at.keeps_first = false;
-        at.exchange.iter_mut().for_each(|exchange| exchange.may_answer = true);
+        at.split_brain.needs_snapshot = false;
+        at.resync.exchange.iter_mut().for_each(|exchange| exchange.may_answer = true);
         self.answer_bitmaps(peer);
     }
 
@@ -239,13 +240,14 @@ impl Resource {
     /// the other volumes would be overwritten and belong to a different history.
     pub(in crate::replica) fn answer_bitmaps(&mut self, peer: PeerIndex) {
         let keeps = |volume: VolumeIndex| {
-            self.peers[peer].volumes[volume].keeps_first && self.view(volume, peer).conn == ConnectionState::WfBitMapT
+            self.peers[peer].volumes[volume].split_brain.needs_snapshot
+                && self.view(volume, peer).conn == ConnectionState::WfBitMapT
         };
         if self.volumes.indices().any(keeps) {
             return;
         }
         for volume in self.volumes.indices() {
-            let exchange = self.peers[peer].volumes[volume].exchange.as_mut();
+            let exchange = self.peers[peer].volumes[volume].resync.exchange.as_mut();
             if exchange.is_some_and(|exchange| std::mem::take(&mut exchange.may_answer)) {
                 self.send_bitmap(volume, peer);
             }
@@ -256,12 +258,12 @@ impl Resource {
         match self.view(volume, peer).conn {
             ConnectionState::WfBitMapT => self.answer_bitmap(volume, peer),
             ConnectionState::WfBitMapS => {
-                self.peers[peer].volumes[volume].exchange = None;
+                self.peers[peer].volumes[volume].resync.exchange = None;
                 if let Some(disk) = self.volumes[volume].disk.as_mut() {
                     disk.after_pages(Then::SourcePages(peer));
                 }
             }
-            _ => self.peers[peer].volumes[volume].exchange = None,
+            _ => self.peers[peer].volumes[volume].resync.exchange = None,
         }
     }
 }

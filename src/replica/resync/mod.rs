@@ -13,6 +13,7 @@ pub(super) mod pending_acks;
 pub(super) mod progress;
 pub(super) mod rate;
 pub(super) mod source;
+pub(super) mod state;
 pub(super) mod target;
 
 use std::collections::BTreeMap;
@@ -187,8 +188,8 @@ impl Resource {
         let (first, end) = range.blocks_covered(device);
         disk.bitmap.clear_range(slot, first, end);
         let left = disk.bitmap.count(slot);
-        let now = self.now;
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        let now = self.out.now;
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             resync.marks.note(now, left);
         }
     }
@@ -206,13 +207,13 @@ impl Resource {
     /// Updates the pause accounting after a state change, and restarts the ticks of a resumed target.
     pub(super) fn pause_changed(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         use ConnectionState as C;
-        let now = self.now;
+        let now = self.out.now;
         let goes_on = old.conn == C::PausedSyncT && new.conn == C::SyncTarget;
         let left = self.bits_left(volume, peer);
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             resync.set_held(now, matches!(new.conn, C::PausedSyncS | C::PausedSyncT), left);
         }
-        if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target)
+        if let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target)
             && goes_on
             && target.is_named
             && target.begins_after.is_none()
@@ -233,10 +234,10 @@ impl Resource {
         if is_good && self.judge_end_of_source(volume, peer) {
             return true;
         }
-        let resync = self.peers[peer].volumes[volume].resync.as_ref();
+        let resync = self.peers[peer].volumes[volume].resync.running.as_ref();
         let asked = resync.and_then(|resync| resync.last_word).map(|last| last.ping);
         let ping = asked.unwrap_or_else(|| self.numbered_ping(peer));
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             resync.last_word = Some(LastWord { ping, word, is_good });
         }
         false
@@ -244,7 +245,7 @@ impl Resource {
 
     /// Ends the resync on the source and returns true if every block is synced or has failed.
     fn judge_end_of_source(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let failed = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.failed);
+        let failed = self.peers[peer].volumes[volume].resync.running.as_ref().map_or(0, |resync| resync.failed);
         let left = self.bits_left(volume, peer);
         let is_over = left <= failed;
         if is_over {
@@ -256,11 +257,11 @@ impl Resource {
 
     /// Checks again whether a target that reported completion is done, after an acknowledgement or a ping ack.
     pub(super) fn rejudge_end_of_source(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let resync = self.peers[peer].volumes[volume].resync.as_ref();
+        let resync = self.peers[peer].volumes[volume].resync.running.as_ref();
         let Some(LastWord { ping, is_good, .. }) = resync.and_then(|resync| resync.last_word) else { return };
         if !is_good {
             if self.is_answered(peer, ping) {
-                self.peers[peer].volumes[volume].target_may_be_done = true;
+                self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
                 self.end_resync(volume, peer, false);
             }
             return;
@@ -275,15 +276,15 @@ impl Resource {
 
     /// Allocates the number for a new resync.
     pub(super) fn next_resync(&mut self) -> u64 {
-        self.resyncs += 1;
-        self.resyncs
+        self.resync.started += 1;
+        self.resync.started
     }
 
     /// Ends a resync on the source: updates the generations if it was `clean`, then the state.
     pub(super) fn end_resync(&mut self, volume: VolumeIndex, peer: PeerIndex, clean: bool) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let resync = self.peers[peer].volumes[volume].resync.take();
-        self.peers[peer].volumes[volume].unheard_equal_start = false;
+        let resync = self.peers[peer].volumes[volume].resync.running.take();
+        self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed = false;
         // The target will confirm nothing more.
         self.give_up_source_reads(volume, peer);
         if clean && let Some(disk) = self.volumes[volume].disk.as_mut() {
@@ -292,7 +293,7 @@ impl Resource {
         }
         let view = self.view(volume, peer);
         let pdsk = if clean { DiskState::UpToDate } else { view.pdsk };
-        let seconds = resync.as_ref().map_or(0, |resync| self.now.since(resync.started).as_secs());
+        let seconds = resync.as_ref().map_or(0, |resync| self.out.now.since(resync.started).as_secs());
         let total = resync.as_ref().map_or(0, |resync| resync.total) * 4;
         let number = self.volumes[volume].settings.number;
         self.log(super::action::LogLevel::Info, format!("volume {number}: resync done ({total} KiB in {seconds} s)"));
@@ -304,12 +305,12 @@ impl Resource {
     /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
     pub(super) fn give_up_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let at = &mut self.peers[peer].volumes[volume];
-        at.exchange = None;
+        at.resync.exchange = None;
         // The source keeps these bits and resends them before the next resync.
-        at.their_bits = None;
-        at.start_after_ping = None;
-        at.before_resync = BeforeResync::Unasked;
-        at.sync_added = false;
+        at.resync.source_bitmap = None;
+        at.resync.start_after_ping = None;
+        at.resync.before_handler = BeforeResync::Unasked;
+        at.resync.sync_added = false;
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.writer.forget_resync(peer);
         }
@@ -321,11 +322,11 @@ impl Resource {
     /// Drops the resync state, releasing the target's outstanding requests and abandoning its writes.
     pub(super) fn give_up_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let at = &mut self.peers[peer].volumes[volume];
-        let Some(mut resync) = at.resync.take() else { return };
-        at.gave_up_resync = true;
+        let Some(mut resync) = at.resync.running.take() else { return };
+        at.resync.was_aborted = true;
         if let Some(LastWord { word, .. }) = resync.last_word {
             // The target's reported state still applies without the resync.
-            self.late_words.push_back((volume, peer, word));
+            self.resync.deferred_states.push_back((volume, peer, word));
         }
         if let Some(target) = resync.target() {
             let asked = std::mem::take(&mut target.asked);

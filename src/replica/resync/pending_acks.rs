@@ -46,28 +46,28 @@ impl Resource {
         }
         if self.view(volume, peer).conn != ConnectionState::Behind {
             self.clear_bits(volume, peer, range);
-            self.peers[peer].volumes[volume].unheard.recent.push(range);
+            self.peers[peer].volumes[volume].resync.pending_acks.recent.push(range);
         }
     }
 
     /// Sends a ping behind the recent resync acks, unless one is already outstanding.
     pub(in crate::replica) fn ping_for_unheard(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let unheard = &self.peers[peer].volumes[volume].unheard;
+        let unheard = &self.peers[peer].volumes[volume].resync.pending_acks;
         if unheard.ping.is_some() || unheard.recent.is_empty() {
             return;
         }
         let ping = self.numbered_ping(peer);
-        let unheard = &mut self.peers[peer].volumes[volume].unheard;
+        let unheard = &mut self.peers[peer].volumes[volume].resync.pending_acks;
         unheard.pinged.append(&mut unheard.recent);
         unheard.ping = Some(Ping::Sent(ping));
     }
 
     pub(in crate::replica) fn on_ping_ack_for_unheard(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
-            if let Some(Ping::Sent(ping)) = self.peers[peer].volumes[volume].unheard.ping
+            if let Some(Ping::Sent(ping)) = self.peers[peer].volumes[volume].resync.pending_acks.ping
                 && self.is_answered(peer, ping)
             {
-                self.peers[peer].volumes[volume].unheard.ping = Some(Ping::Answered(self.now));
+                self.peers[peer].volumes[volume].resync.pending_acks.ping = Some(Ping::Answered(self.out.now));
             }
         }
     }
@@ -75,7 +75,7 @@ impl Resource {
     /// Handles a data stream reply to a request sent at `asked`. If that was after the ping ack, the source has
     /// processed the pinged acks.
     pub(in crate::replica) fn hear_source(&mut self, volume: VolumeIndex, peer: PeerIndex, asked: Instant) {
-        let unheard = &mut self.peers[peer].volumes[volume].unheard;
+        let unheard = &mut self.peers[peer].volumes[volume].resync.pending_acks;
         if matches!(unheard.ping, Some(Ping::Answered(at)) if at < asked) {
             (unheard.pinged, unheard.ping) = (Vec::new(), None);
             self.ping_for_unheard(volume, peer);
@@ -85,7 +85,7 @@ impl Resource {
     /// Marks all ranges with possibly unprocessed acks out of sync, because the source has gone Ahead and may have
     /// rewritten them.
     pub(in crate::replica) fn mark_unheard(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Unheard { recent, pinged, .. } = std::mem::take(&mut self.peers[peer].volumes[volume].unheard);
+        let Unheard { recent, pinged, .. } = std::mem::take(&mut self.peers[peer].volumes[volume].resync.pending_acks);
         recent.into_iter().chain(pinged).for_each(|range| self.set_bits(volume, peer, range));
     }
 }

@@ -16,12 +16,13 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::admin::handler::Handler;
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::state::View;
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
@@ -58,7 +59,7 @@ impl Resource {
         if !self.is_about_to_be_source(volume, peer) {
             return;
         }
-        let both_count = self.role == Role::Primary && self.door.counts_own() && self.door.counts(peer);
+        let both_count = self.role == Role::Primary && self.lease.gate.counts_own() && self.lease.gate.counts(peer);
         if both_count && self.begins_without_handshake(volume, peer) {
             // If the local disk failed during the resync, only an Inconsistent replica would remain in the in-sync set.
             // So the peer is removed from the set first. That ends the connection, and the next handshake starts the
@@ -73,7 +74,7 @@ impl Resource {
         if !self.may_begin_resync(volume, peer, Handler::BeforeResyncSource) {
             return;
         }
-        if conn == ConnectionState::Ahead && self.peers[peer].volumes[volume].keeps_name {
+        if conn == ConnectionState::Ahead && self.peers[peer].volumes[volume].requests.reuses_resync_uuid {
             return self.after_superblock(volume, Then::SourceReady(peer));
         }
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
@@ -83,7 +84,7 @@ impl Resource {
         let known = target.is_none() || target.is_just_created() || target.same_as(generations.current);
         let equal = generations.bitmap[index].is_none() && known;
         generation::resync_started_source(generations, index, target, rules);
-        self.peers[peer].volumes[volume].unheard_equal_start |= equal;
+        self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed |= equal;
         self.after_superblock(volume, Then::SourceReady(peer));
     }
 
@@ -101,7 +102,7 @@ impl Resource {
             ConnectionState::WfBitMapS | ConnectionState::StartingSyncS | ConnectionState::Ahead => true,
             ConnectionState::Connected => {
                 let both = view.disk == DiskState::UpToDate && view.pdsk >= DiskState::Inconsistent;
-                self.peers[peer].volumes[volume].sync_added && both
+                self.peers[peer].volumes[volume].resync.sync_added && both
             }
             _ => false,
         }
@@ -123,14 +124,19 @@ impl Resource {
             // A promotion started a generation while the UUID was being written. The target must learn of that first.
             return self.after_superblock(volume, Then::SourceReady(peer));
         }
-        if self.peers[peer].volumes[volume].gave_up_resync {
+        if self.peers[peer].volumes[volume].resync.was_aborted {
             // Acknowledgements from the previous resync must not be attributed to this one.
             let ping = self.numbered_ping(peer);
             let at = &mut self.peers[peer].volumes[volume];
-            (at.gave_up_resync, at.start_after_ping) = (false, Some(ping));
+            (at.resync.was_aborted, at.resync.start_after_ping) = (false, Some(ping));
             return;
         }
-        if self.peers[peer].volumes[volume].start_after_ping.take().is_some_and(|ping| !self.is_answered(peer, ping)) {
+        if self.peers[peer].volumes[volume]
+            .resync
+            .start_after_ping
+            .take()
+            .is_some_and(|ping| !self.is_answered(peer, ping))
+        {
             return;
         }
         let number = self.next_resync();
@@ -138,8 +144,8 @@ impl Resource {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let id = disk.superblock.generations.bitmap[index];
         let total = self.bits_left(volume, peer);
-        self.peers[peer].volumes[volume].resync = Some(Resync::new(number, self.now, total, Side::Source));
-        self.peers[peer].volumes[volume].sync_added = false;
+        self.peers[peer].volumes[volume].resync.running = Some(Resync::new(number, self.out.now, total, Side::Source));
+        self.peers[peer].volumes[volume].resync.sync_added = false;
         self.change_fact(volume, peer, View { conn: ConnectionState::SyncSource, ..view });
         self.send_sync_uuid(volume, peer, id);
         if total == 0 && self.version(peer) < 95 {
@@ -170,8 +176,8 @@ impl Resource {
             return;
         }
         // A request proves that the target has durably adopted the resync UUID as its current generation.
-        self.peers[peer].volumes[volume].unheard_equal_start = false;
-        self.peers[peer].volumes[volume].target_may_be_done = false;
+        self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed = false;
+        self.peers[peer].volumes[volume].handshake.target_may_be_done = false;
         if self.volumes[volume].disk_state != DiskState::UpToDate {
             return self.refuse_source_read(volume, peer, range, request.block_id);
         }
@@ -187,13 +193,13 @@ impl Resource {
             answered: None,
             abandoned: false,
         };
-        let read = self.resync_reads.insert(read);
-        self.peers[peer].serving_bytes += range.bytes();
+        let read = self.resync.source_reads.insert(read);
+        self.peers[peer].receiver.serving_bytes += range.bytes();
         if Mutant::ResyncWithoutRangeLock.active() {
             return self.start_source_read(read);
         }
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::ResyncRead, Owner::ResyncRead(read));
-        self.resync_reads[read].held = Some(held);
+        self.resync.source_reads[read].held = Some(held);
         if now {
             self.start_source_read(read);
         }
@@ -201,7 +207,7 @@ impl Resource {
 
     /// Cancels a resync read and returns true if this node has gone Ahead since the request.
     fn put_off_source_read(&mut self, read: usize) -> bool {
-        let SourceRead { volume, peer, range, block_id, abandoned, .. } = self.resync_reads[read];
+        let SourceRead { volume, peer, range, block_id, abandoned, .. } = self.resync.source_reads[read];
         let is_put_off = !abandoned && self.puts_off(volume, peer);
         if is_put_off {
             self.cancel_resync_read(volume, peer, range, block_id);
@@ -219,7 +225,7 @@ impl Resource {
         if self.put_off_source_read(read) {
             return;
         }
-        let state = &mut self.resync_reads[read];
+        let state = &mut self.resync.source_reads[read];
         state.reading = true;
         let (volume, range) = (state.volume, state.range);
         if !self.volumes[volume].has_disk() {
@@ -232,20 +238,20 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_source_read(&mut self, read: usize, result: Result<Bytes, DiskError>) {
-        self.resync_reads[read].reading = false;
+        self.resync.source_reads[read].reading = false;
         let (volume, peer, range) = {
-            let state = &self.resync_reads[read];
+            let state = &self.resync.source_reads[read];
             (state.volume, state.peer, state.range)
         };
-        if self.resync_reads[read].abandoned {
+        if self.resync.source_reads[read].abandoned {
             return self.forget_source_read(read);
         }
         match result {
             Ok(_) if self.put_off_source_read(read) => {}
             Ok(payload) => self.answer_source_read(read, payload),
             Err(error) => {
-                let block_id = self.resync_reads[read].block_id;
-                if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+                let block_id = self.resync.source_reads[read].block_id;
+                if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
                     resync.failed += range.sectors.div_ceil(BLOCK_SECTORS);
                 }
                 self.refuse_source_read(volume, peer, range, block_id);
@@ -256,8 +262,8 @@ impl Resource {
     }
 
     fn answer_source_read(&mut self, read: usize, payload: Bytes) {
-        let SourceRead { volume, peer, range, block_id, thin, .. } = self.resync_reads[read];
-        let digest = self.resync_reads[read].digest.take();
+        let SourceRead { volume, peer, range, block_id, thin, .. } = self.resync.source_reads[read];
+        let digest = self.resync.source_reads[read].digest.take();
         let algorithm = self.peers[peer].digests.csums.as_ref().map(|csums| csums.hash);
         if let (Some(theirs), Some(algorithm)) = (digest, algorithm)
             && algorithm.digest(&payload) == theirs
@@ -270,23 +276,23 @@ impl Resource {
         }
         if thin && is_zero(&payload) {
             if self.keeps_holes(volume, peer) {
-                self.peers[peer].volumes[volume].sectors_sent += range.sectors;
+                self.peers[peer].volumes[volume].counters.sectors_sent += range.sectors;
             }
             let packet = Packet::ResyncDeallocated { sector: range.start, bytes: range.bytes() as u32 };
             self.send(peer, Stream::Data, volume, &packet);
         } else {
-            self.peers[peer].volumes[volume].sectors_sent += range.sectors;
+            self.peers[peer].volumes[volume].counters.sectors_sent += range.sectors;
             let digest = self.integrity_digest(peer, &payload);
             let reply = ReadReply { sector: range.start, block_id, digest, payload };
             let packed = self.has_feature(peer, Features::LZ4).then(|| reply.packed()).flatten();
             let packet = packed.map_or(Packet::ResyncDataReply(reply), Packet::PackedResyncDataReply);
             self.send(peer, Stream::Data, volume, &packet);
         }
-        self.resync_reads[read].answered = Some(self.now);
+        self.resync.source_reads[read].answered = Some(self.out.now);
         if Mutant::ClearBitBeforeAck.active() {
             self.clear_bits(volume, peer, range);
         }
-        if let Some(old) = self.peers[peer].volumes[volume].serving.insert(range.start.0, read) {
+        if let Some(old) = self.peers[peer].volumes[volume].resync.serving.insert(range.start.0, read) {
             self.forget_source_read(old);
         }
     }
@@ -318,23 +324,23 @@ impl Resource {
             // A late ack from a resync that has ended. The bits stay set.
             return;
         }
-        let Some(read) = self.peers[peer].volumes[volume].serving.remove(&ack.sector.0) else {
+        let Some(read) = self.peers[peer].volumes[volume].resync.serving.remove(&ack.sector.0) else {
             let reason = format!("an acknowledgement of a resync block at {} that was not sent", ack.sector);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
-        let range = self.resync_reads[read].range;
+        let range = self.resync.source_reads[read].range;
         if range.bytes() != u64::from(ack.bytes) {
             let reason = format!("{} bytes acknowledged of {range}", ack.bytes);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         if good {
             self.clear_bits(volume, peer, range);
-        } else if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        } else if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             resync.failed += range.sectors.div_ceil(BLOCK_SECTORS);
         }
         self.forget_source_read(read);
         self.rejudge_end_of_source(volume, peer);
-        let failed = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.failed);
+        let failed = self.peers[peer].volumes[volume].resync.running.as_ref().map_or(0, |resync| resync.failed);
         let source = self.view(volume, peer).conn == ConnectionState::SyncSource;
         if source && self.version(peer) < 95 && self.bits_left(volume, peer) <= failed {
             self.end_resync(volume, peer, failed == 0);
@@ -343,67 +349,69 @@ impl Resource {
 
     /// When this read's data was sent to `peer`, if it is still unconfirmed.
     pub(in crate::replica) fn served_since(&self, read: usize, peer: PeerIndex) -> Option<Instant> {
-        let read = &self.resync_reads[read];
+        let read = &self.resync.source_reads[read];
         read.answered.filter(|_| read.peer == peer && !read.abandoned)
     }
 
     pub(in crate::replica) fn source_read_volume(&self, read: usize) -> VolumeIndex {
-        self.resync_reads[read].volume
+        self.resync.source_reads[read].volume
     }
 
     /// Counts a range whose checksums were equal, so that it needed no transfer.
     pub(in crate::replica) fn note_same(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             resync.same += range.sectors.div_ceil(BLOCK_SECTORS);
         }
     }
 
     /// The number of ranges and of sectors sent to the target and not yet confirmed.
     pub(in crate::replica) fn served(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
-        let serving = &self.peers[peer].volumes[volume].serving;
-        let sectors = serving.values().map(|read| self.resync_reads[*read].range.sectors).sum();
+        let serving = &self.peers[peer].volumes[volume].resync.serving;
+        let sectors = serving.values().map(|read| self.resync.source_reads[*read].range.sectors).sum();
         (serving.len() as u64, sectors)
     }
 
     /// The number of ranges that the target has requested and that are not sent yet.
     pub(in crate::replica) fn unserved(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let is_ours = |read: &SourceRead| read.volume == volume && read.peer == peer && !read.abandoned;
-        let reads = self.resync_reads.iter().filter(|(_, read)| is_ours(read)).count() as u64;
+        let reads = self.resync.source_reads.iter().filter(|(_, read)| is_ours(read)).count() as u64;
         reads.saturating_sub(self.served(volume, peer).0) + self.resync_wishes(volume, peer)
     }
 
     fn forget_source_read(&mut self, read: usize) {
-        let state = self.resync_reads.remove(read);
+        let state = self.resync.source_reads.remove(read);
         if let Some(held) = state.held {
             self.release_interval(state.volume, held);
         }
         if !state.abandoned {
-            self.peers[state.peer].count_served(state.range.bytes());
+            self.peers[state.peer].receiver.count_served(state.range.bytes());
         }
     }
 
     /// Marks a running or ready resync read so that its result is dropped.
     fn abandon_source_read(&mut self, read: usize) {
-        let state = &mut self.resync_reads[read];
+        let state = &mut self.resync.source_reads[read];
         state.abandoned = true;
         let (peer, bytes) = (state.peer, state.range.bytes());
-        self.peers[peer].count_served(bytes);
+        self.peers[peer].receiver.count_served(bytes);
     }
 
     /// Drops all resync reads and queued requests of a volume, after the resync, connection or disk has ended.
     pub(in crate::replica) fn give_up_source_reads(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.peers[peer].volumes[volume].serving.clear();
+        self.peers[peer].volumes[volume].resync.serving.clear();
         self.forget_resync_wishes(volume, peer);
         let mine: Vec<usize> = self
-            .resync_reads
+            .resync
+            .source_reads
             .iter()
             .filter(|(_, read)| read.volume == volume && read.peer == peer && !read.abandoned)
             .map(|(key, _)| key)
             .collect();
         for read in mine {
-            let waiting =
-                self.resync_reads[read].held.is_some_and(|held| !self.volumes[volume].conflicts.is_running(held));
-            if self.resync_reads[read].reading {
+            let waiting = self.resync.source_reads[read]
+                .held
+                .is_some_and(|held| !self.volumes[volume].conflicts.is_running(held));
+            if self.resync.source_reads[read].reading {
                 self.abandon_source_read(read);
             } else if waiting || !self.is_ready_to_run(volume, Owner::ResyncRead(read)) {
                 self.forget_source_read(read);
@@ -426,8 +434,8 @@ impl Resource {
         block_id: BlockId,
     ) -> BlockAck {
         let at = &mut self.peers[peer].volumes[volume];
-        at.sequence = at.sequence.wrapping_add(1);
-        BlockAck { sector: range.start, block_id, bytes: range.bytes() as u32, sequence: at.sequence }
+        at.connection.sequence = at.connection.sequence.wrapping_add(1);
+        BlockAck { sector: range.start, block_id, bytes: range.bytes() as u32, sequence: at.connection.sequence }
     }
 
     /// The `data-integrity-alg` digest for an outgoing payload. Empty if the connection uses none.

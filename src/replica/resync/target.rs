@@ -21,6 +21,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation, LogLevel};
 use crate::replica::admin::handler::Handler;
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
@@ -28,7 +29,7 @@ use crate::replica::request::Content;
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::settings::VolumeSettings;
 use crate::replica::state::View;
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::auth::Hash;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
@@ -56,7 +57,7 @@ impl Resource {
         self.overtake_answer(volume, peer);
         let conn = self.view(volume, peer).conn;
         if !matches!(conn, ConnectionState::WfSyncUuid | ConnectionState::Behind) {
-            if self.peers[peer].volumes[volume].gave_up_resync || !self.volumes[volume].has_disk() {
+            if self.peers[peer].volumes[volume].resync.was_aborted || !self.volumes[volume].has_disk() {
                 // The packet was in flight when the local disk was lost.
                 return;
             }
@@ -69,7 +70,7 @@ impl Resource {
             self.hold_peer_writes(volume, peer);
         }
         let at = &mut self.peers[peer].volumes[volume];
-        (at.sync_id, at.name_is_overtaken) = (Some(id), false);
+        (at.resync.uuid, at.resync.uuid_is_obsolete) = (Some(id), false);
         self.regulate(peer);
     }
 
@@ -85,7 +86,7 @@ impl Resource {
             return;
         }
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let Some(id) = self.peers[peer].volumes[volume].sync_id else { return };
+        let Some(id) = self.peers[peer].volumes[volume].resync.uuid else { return };
         self.volumes[volume].store.contents.accept_size();
         self.take_their_bits(volume, peer);
         let total = self.bits_left(volume, peer);
@@ -94,7 +95,7 @@ impl Resource {
         let source = self.peer_tuple(volume, peer);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let generations = &mut disk.superblock.generations;
-        if let (Some(mut source), Some(uuids)) = (source, self.peers[peer].volumes[volume].uuids.as_mut()) {
+        if let (Some(mut source), Some(uuids)) = (source, self.peers[peer].volumes[volume].handshake.uuids.as_mut()) {
             generation::follow_source_start(&mut source, generations.current, id);
             (uuids.bitmap, uuids.history) = (source.bitmap, source.history);
         }
@@ -103,16 +104,16 @@ impl Resource {
         }
         // The bitmap is on disk, so the full-sync flag is no longer needed.
         disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false);
-        self.peers[peer].volumes[volume].resync =
-            Some(Resync::new(number, self.now, total, Side::Target(Box::new(target))));
+        self.peers[peer].volumes[volume].resync.running =
+            Some(Resync::new(number, self.out.now, total, Side::Target(Box::new(target))));
         // Inconsistent even if paused, because the source's application writes arrive from now on. A source that has
         // since gone Ahead still sends earlier mirrored writes, but serves no request until it sends the next resync
         // UUID.
-        let overtaken = self.peers[peer].volumes[volume].name_is_overtaken;
+        let overtaken = self.peers[peer].volumes[volume].resync.uuid_is_obsolete;
         let conn = if overtaken { ConnectionState::Behind } else { ConnectionState::SyncTarget };
         self.change_fact(volume, peer, View { conn, disk: DiskState::Inconsistent, ..view });
         let version = self.superblock_changed(volume);
-        self.volumes[volume].peer_write_gate = version.filter(|_| !Mutant::TargetNotInconsistentFirst.active());
+        self.volumes[volume].receiver.write_gate = version.filter(|_| !Mutant::TargetNotInconsistentFirst.active());
         self.volumes[volume].after_superblock(Then::TargetReady(peer));
         self.log(LogLevel::Info, format!("began resync as target (will sync {} KiB [{total} bits set])", total * 4));
     }
@@ -122,7 +123,7 @@ impl Resource {
     fn begin_or_continue(&mut self, volume: VolumeIndex, peer: PeerIndex, controller: Controller) -> (u64, Target) {
         let earlier = self.view(volume, peer).conn == ConnectionState::Behind;
         let at = &mut self.peers[peer].volumes[volume];
-        let resync = if earlier { at.resync.take() } else { None };
+        let resync = if earlier { at.resync.running.take() } else { None };
         if let Some(Resync { number, side: Side::Target(target), .. }) = resync {
             let target =
                 Target { controller, cursor: 0, is_named: false, tick_at: None, allowance: 0, ending: None, ..*target };
@@ -148,9 +149,9 @@ impl Resource {
     /// Starts requesting ranges once the superblock with the resync UUID is durable.
     pub(in crate::replica) fn target_is_ready(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_owed(volume);
-        let ping = self.peers[peer].volumes[volume].gave_up_resync.then(|| self.numbered_ping(peer));
-        let now = self.now;
-        if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
+        let ping = self.peers[peer].volumes[volume].resync.was_aborted.then(|| self.numbered_ping(peer));
+        let now = self.out.now;
+        if let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) {
             (target.is_named, target.begins_after) = (true, ping);
             target.tick_at = ping.is_none().then_some(now);
         }
@@ -158,7 +159,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn resync_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
-        match &self.peers[peer].volumes[volume].resync.as_ref()?.side {
+        match &self.peers[peer].volumes[volume].resync.running.as_ref()?.side {
             Side::Target(target) => target.tick_at,
             Side::Source => None,
         }
@@ -166,7 +167,7 @@ impl Resource {
 
     /// Runs the target's 100 ms tick if it is due: requests as much as the rate controller allows.
     pub(in crate::replica) fn on_resync_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let now = self.now;
+        let now = self.out.now;
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
         if self.resync_deadline(volume, peer).is_none_or(|at| at > now) {
@@ -189,7 +190,7 @@ impl Resource {
     /// True if the resync must be throttled: applications keep the disk busy, and it runs above `c-min-rate`.
     pub(in crate::replica) fn is_busy_with_applications(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let left = self.bits_left(volume, peer);
-        let mark = self.peers[peer].volumes[volume].resync.as_ref().map(|resync| resync.marks.recent());
+        let mark = self.peers[peer].volumes[volume].resync.running.as_ref().map(|resync| resync.marks.recent());
         mark.is_some_and(|mark| self.must_spare_applications(volume, peer, mark, left))
     }
 
@@ -203,17 +204,18 @@ impl Resource {
         left: u64,
     ) -> bool {
         let least = u64::from(self.volumes[volume].settings.resync.min_rate_kib);
-        let sectors = std::mem::take(&mut self.peers[peer].volumes[volume].application_sectors);
+        let sectors = std::mem::take(&mut self.peers[peer].volumes[volume].counters.application_sectors);
         let (since, before) = mark;
-        let millis = self.now.since(since).as_millis().max(1) as u64;
+        let millis = self.out.now.since(since).as_millis().max(1) as u64;
         let rate_kib = before.saturating_sub(left) * 4 * 1000 / millis;
         least > 0 && sectors > BUSY_SECTORS && rate_kib > least
     }
 
     fn ask(&mut self, volume: VolumeIndex, peer: PeerIndex, mut budget: u64, most: u64) {
-        let limit = (u64::from(self.peers[peer].volumes[volume].max_request_bytes) / 512).min(ASK_SECTORS_MAX);
+        let limit =
+            (u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes) / 512).min(ASK_SECTORS_MAX);
         loop {
-            let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else {
+            let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) else {
                 return;
             };
             let (cursor, outstanding) = (target.cursor, target.asked_sectors);
@@ -239,7 +241,7 @@ impl Resource {
     }
 
     fn target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> &mut Target {
-        self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target).expect("asked while it runs")
+        self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target).expect("asked while it runs")
     }
 
     fn ask_range(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, thin: bool) {
@@ -256,7 +258,7 @@ impl Resource {
 
     /// When the outstanding request for the range at sector `first` was sent.
     pub(in crate::replica) fn asked_since(&self, volume: VolumeIndex, peer: PeerIndex, first: u64) -> Option<Instant> {
-        match &self.peers[peer].volumes[volume].resync.as_ref()?.side {
+        match &self.peers[peer].volumes[volume].resync.running.as_ref()?.side {
             Side::Target(target) => target.asked.get(&first)?.sent,
             Side::Source => None,
         }
@@ -283,7 +285,7 @@ impl Resource {
     /// The `rs-discard-granularity` in sectors, if it applies. Ranges of this size are requested whole, in case they
     /// are all zeroes.
     fn granule(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<u64> {
-        let most = u64::from(self.peers[peer].volumes[volume].max_request_bytes);
+        let most = u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes);
         let configured = self.volumes[volume].settings.discard_granularity;
         let bytes = if configured == VolumeSettings::AUTOMATIC_DISCARD { 0 } else { configured.min(most) };
         let granule = if Mutant::DiscardGranularityNotRounded.active() {
@@ -312,10 +314,10 @@ impl Resource {
 
     /// Sends a resync request once no local write overlaps it, with the local checksum if that is configured.
     pub(in crate::replica) fn send_resync_request(&mut self, volume: VolumeIndex, first: u64) {
-        let now = self.now;
+        let now = self.out.now;
         for peer in self.peers.indices() {
             let compares = self.compares_checksums(volume, peer);
-            let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else {
+            let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) else {
                 continue;
             };
             let Some(asked) = target.asked.get_mut(&first) else { continue };
@@ -323,13 +325,14 @@ impl Resource {
             // stay equal. Requested data is written after it.
             let compares = compares
                 && !self
-                    .peer_writes
+                    .receiver
+                    .writes
                     .iter()
                     .any(|(_, write)| write.volume == volume && write.range.overlaps(asked.range));
             // A checksum request is sent only after the local read.
             asked.sent = (!compares).then_some(now);
             let Asked { range, thin, .. } = *asked;
-            let number = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.number);
+            let number = self.peers[peer].volumes[volume].resync.running.as_ref().map_or(0, |resync| resync.number);
             if compares {
                 let operation =
                     DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
@@ -350,13 +353,13 @@ impl Resource {
         first: u64,
         result: Result<Bytes, DiskError>,
     ) {
-        let now = self.now;
+        let now = self.out.now;
         for peer in self.peers.indices() {
             let csums = self.peers[peer].digests.csums.as_ref().map(|csums| csums.hash);
-            if self.peers[peer].volumes[volume].resync.as_ref().is_none_or(|resync| resync.number != number) {
+            if self.peers[peer].volumes[volume].resync.running.as_ref().is_none_or(|resync| resync.number != number) {
                 continue;
             }
-            let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else {
+            let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) else {
                 continue;
             };
             let Some(asked) = target.asked.get_mut(&first) else { continue };
@@ -380,7 +383,9 @@ impl Resource {
     fn top_up(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
-        let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else { return };
+        let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) else {
+            return;
+        };
         let room = target.controller.fill_sectors().saturating_sub(target.asked_sectors);
         let budget = room.min(target.allowance);
         if !running || target.tick_at.is_none() || budget < BLOCK_SECTORS || target.unflushed_sectors() >= most {
@@ -392,7 +397,7 @@ impl Resource {
 
     /// Removes and returns the outstanding request that a reply matches. Its range stays locked.
     fn answered(&mut self, volume: VolumeIndex, peer: PeerIndex, sector: u64, bytes: u64) -> Option<Asked> {
-        let target = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target)?;
+        let target = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target)?;
         let asked = *target.asked.get(&sector).filter(|asked| asked.sent.is_some() && asked.range.bytes() == bytes)?;
         target.asked.remove(&sector);
         target.asked_sectors -= asked.range.sectors;
@@ -422,7 +427,7 @@ impl Resource {
 
     fn unasked(&mut self, volume: VolumeIndex, peer: PeerIndex, what: &str, sector: u64) {
         let at = &self.peers[peer].volumes[volume];
-        if at.gave_up_resync || at.resync.is_none() {
+        if at.resync.was_aborted || at.resync.running.is_none() {
             // Late replies from an aborted resync are harmless.
             return;
         }
@@ -499,7 +504,7 @@ impl Resource {
         let Some(Asked { range, .. }) = self.answered_without_data(volume, peer, sector, u64::from(bytes)) else {
             return self.unasked(volume, peer, "a refusal", sector);
         };
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             if later {
                 self.ask_again(volume, peer, range);
             } else {
@@ -510,7 +515,7 @@ impl Resource {
     }
 
     fn ask_again(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
+        if let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) {
             target.cursor = target.cursor.min(range.start.block().0);
         }
     }
@@ -527,16 +532,16 @@ impl Resource {
         }
         let write = TargetWrite { volume, peer, range, content, held: Some(held), writing: false, abandoned: false };
         if matches!(write.content, Content::Data(_)) || self.keeps_holes(volume, peer) {
-            self.peers[peer].volumes[volume].sectors_received += range.sectors;
+            self.peers[peer].volumes[volume].counters.sectors_received += range.sectors;
         }
-        let write = self.resync_writes.insert(write);
+        let write = self.resync.target_writes.insert(write);
         if self.volumes[volume].conflicts.turn(held, Owner::ResyncWrite(write)) {
             self.start_resync_write(write);
         }
     }
 
     pub(in crate::replica) fn start_resync_write(&mut self, write: usize) {
-        let state = &mut self.resync_writes[write];
+        let state = &mut self.resync.target_writes[write];
         let (volume, range) = (state.volume, state.range);
         if state.abandoned || !self.volumes[volume].has_disk() {
             return self.forget_resync_write(write);
@@ -556,7 +561,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_target_written(&mut self, write: usize, result: Result<(), DiskError>) {
-        let TargetWrite { volume, peer, range, abandoned, .. } = self.resync_writes[write];
+        let TargetWrite { volume, peer, range, abandoned, .. } = self.resync.target_writes[write];
         self.forget_resync_write(write);
         match result {
             Ok(()) if !abandoned => self.keep_written(volume, peer, Written { range, was_equal: false }),
@@ -573,8 +578,8 @@ impl Resource {
     /// Ranges received and not yet acknowledged.
     pub(in crate::replica) fn unacknowledged_ranges(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let is_ours = |write: &TargetWrite| write.volume == volume && write.peer == peer && !write.abandoned;
-        let writes = self.resync_writes.iter().filter(|(_, write)| is_ours(write)).count();
-        let written = match self.peers[peer].volumes[volume].resync.as_ref().map(|resync| &resync.side) {
+        let writes = self.resync.target_writes.iter().filter(|(_, write)| is_ours(write)).count();
+        let written = match self.peers[peer].volumes[volume].resync.running.as_ref().map(|resync| &resync.side) {
             Some(Side::Target(target)) => target.written.len() + target.flushing.len(),
             Some(Side::Source) | None => 0,
         };
@@ -583,7 +588,7 @@ impl Resource {
 
     /// Marks outstanding requests as stale because the source has written to `range` again.
     pub(in crate::replica) fn outdate_answers(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
+        if let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) {
             let asked = target.asked.range_mut(..range.end().0).map(|(_, asked)| asked);
             asked.filter(|asked| asked.range.overlaps(range)).for_each(|asked| asked.is_old = true);
         }
@@ -592,7 +597,7 @@ impl Resource {
     /// Fails unflushed resync writes that overlap a range which is out of sync again, so that they are not confirmed.
     pub(in crate::replica) fn spoil_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
         for peer in self.peers.indices() {
-            let target = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target);
+            let target = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target);
             let Some(target) = target.filter(|it| !(it.written.is_empty() && it.flushing.is_empty())) else { continue };
             let mut spoiled = Vec::new();
             for list in [&mut target.written, &mut target.flushing] {
@@ -604,7 +609,7 @@ impl Resource {
 
     /// Counts a resync range as failed, and sends a negative ack if the source expects one.
     fn fail_resync_range(&mut self, volume: VolumeIndex, peer: PeerIndex, Written { range, was_equal }: Written) {
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             resync.failed += range.sectors.div_ceil(BLOCK_SECTORS);
         }
         if was_equal {
@@ -615,18 +620,18 @@ impl Resource {
     }
 
     pub(in crate::replica) fn target_write_volume(&self, write: usize) -> VolumeIndex {
-        self.resync_writes[write].volume
+        self.resync.target_writes[write].volume
     }
 
     fn forget_resync_write(&mut self, write: usize) {
-        let state = self.resync_writes.remove(write);
+        let state = self.resync.target_writes.remove(write);
         if let Some(held) = state.held {
             self.release_interval(state.volume, held);
         }
     }
 
     fn keep_written(&mut self, volume: VolumeIndex, peer: PeerIndex, written: Written) {
-        if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
+        if let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) {
             target.written.push(written);
         }
         self.flush_written(volume, peer);
@@ -634,7 +639,9 @@ impl Resource {
 
     /// Flushes the ranges written so far, one flush at a time.
     fn flush_written(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else { return };
+        let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) else {
+            return;
+        };
         if target.written.is_empty() || !target.flushing.is_empty() {
             return;
         }
@@ -643,7 +650,7 @@ impl Resource {
             true => DiskOperation::Read { area: Area::Data, offset: 0, bytes: 4096 },
             false => DiskOperation::Flush { area: Area::Data },
         };
-        let number = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.number);
+        let number = self.peers[peer].volumes[volume].resync.running.as_ref().map_or(0, |resync| resync.number);
         self.disk_operation(volume, Pending::TargetFlush(volume, peer, number), operation);
     }
 
@@ -662,10 +669,12 @@ impl Resource {
             // This ends the connection. If the disk stays attached, the resync restarts.
             return self.on_data_error(volume, &error, Attempt::Flush);
         }
-        if self.peers[peer].volumes[volume].resync.as_ref().is_none_or(|resync| resync.number != number) {
+        if self.peers[peer].volumes[volume].resync.running.as_ref().is_none_or(|resync| resync.number != number) {
             return;
         }
-        let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else { return };
+        let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target) else {
+            return;
+        };
         for Written { range, was_equal } in std::mem::take(&mut target.flushing) {
             if was_equal {
                 // The source cleared its bits before it reported equal checksums.
@@ -687,8 +696,8 @@ impl Resource {
     pub(in crate::replica) fn try_finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
         let left = self.bits_left(volume, peer);
-        let writing = self.resync_writes.iter().any(|(_, write)| write.volume == volume && !write.abandoned);
-        let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() else { return };
+        let writing = self.resync.target_writes.iter().any(|(_, write)| write.volume == volume && !write.abandoned);
+        let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() else { return };
         let failed = resync.failed;
         let Some(target) = resync.target() else { return };
         let busy = !target.asked.is_empty() || !target.written.is_empty() || !target.flushing.is_empty() || writing;
@@ -713,17 +722,17 @@ impl Resource {
         for volume in self.volumes.indices() {
             let answered = self.peers[peer].link().map_or(0, |link| link.pings_answered);
             let is_answered = |ping: Option<u64>| ping.is_some_and(|ping| ping <= answered);
-            if is_answered(self.peers[peer].volumes[volume].start_after_ping) {
+            if is_answered(self.peers[peer].volumes[volume].resync.start_after_ping) {
                 self.source_is_ready(volume, peer);
             }
-            let now = self.now;
-            let target = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target);
+            let now = self.out.now;
+            let target = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target);
             match target {
                 Some(target) if is_answered(target.ending) => self.finish_target(volume, peer),
                 Some(target) if is_answered(target.begins_after) => {
                     target.begins_after = None;
                     target.tick_at = Some(now);
-                    self.peers[peer].volumes[volume].gave_up_resync = false;
+                    self.peers[peer].volumes[volume].resync.was_aborted = false;
                     self.on_resync_tick(volume, peer);
                 }
                 Some(_) => {}
@@ -733,19 +742,22 @@ impl Resource {
     }
 
     fn finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let (now, left) = (self.now, self.bits_left(volume, peer));
+        let (now, left) = (self.out.now, self.bits_left(volume, peer));
         // A source that agreed to this node's detach continues alone, and its new generation may arrive before the
         // agreement.
         let may_be_left = self.commands.detaches(volume);
-        if let Some(resync) =
-            self.peers[peer].volumes[volume].resync.as_mut().filter(|resync| may_be_left || left > resync.failed)
+        if let Some(resync) = self.peers[peer].volumes[volume]
+            .resync
+            .running
+            .as_mut()
+            .filter(|resync| may_be_left || left > resync.failed)
             && let Some(target) = resync.target()
         {
             // In that case, or if a local write has failed since, make another pass over the bitmap.
             (target.ending, target.cursor, target.tick_at) = (None, 0, Some(now));
             return;
         }
-        let failed = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.failed);
+        let failed = self.peers[peer].volumes[volume].resync.running.as_ref().map_or(0, |resync| resync.failed);
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let source = self.peer_tuple(volume, peer);
         let primary = self.role == crate::model::state::Role::Primary;
@@ -755,8 +767,8 @@ impl Resource {
             generation::resync_finished_target(&mut disk.superblock.generations, index, &source, primary, rules);
             self.equate_generations(volume, peer);
         }
-        let resync = self.peers[peer].volumes[volume].resync.take();
-        let seconds = resync.map_or(0, |resync| self.now.since(resync.started).as_secs());
+        let resync = self.peers[peer].volumes[volume].resync.running.take();
+        let seconds = resync.map_or(0, |resync| self.out.now.since(resync.started).as_secs());
         let disk = if failed == 0 { DiskState::UpToDate } else { DiskState::Inconsistent };
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: resync done in {seconds} s, {failed} blocks failed"));
@@ -795,7 +807,7 @@ impl Resource {
 
     /// Abandons the writes of an aborted resync. Those already submitted still complete.
     pub(in crate::replica) fn give_up_target_writes(&mut self, volume: VolumeIndex) {
-        for (_, write) in self.resync_writes.iter_mut().filter(|(_, write)| write.volume == volume) {
+        for (_, write) in self.resync.target_writes.iter_mut().filter(|(_, write)| write.volume == volume) {
             write.abandoned = true;
         }
     }

@@ -45,7 +45,7 @@ impl Resource {
     pub(in crate::replica) fn on_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Divergence) {
         let is_compared = self.view(volume, peer).conn >= ConnectionState::Connected;
         if !is_compared && self.has_feature(peer, Features::WORDS) {
-            self.peers[peer].volumes[volume].divergence = Some(theirs);
+            self.peers[peer].volumes[volume].split_brain.divergence = Some(theirs);
         }
     }
 
@@ -55,7 +55,7 @@ impl Resource {
         let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         let current = state.disk.as_ref()?.superblock.generations.current;
-        let mut youngest_first = state.generations_began.iter().rev();
+        let mut youngest_first = state.generations.start_times.iter().rev();
         youngest_first.find(|(generation, _)| generation.same_as(current)).map(|(_, seconds)| *seconds)
     }
 
@@ -63,6 +63,6 @@ impl Resource {
     #[must_use]
     pub fn split_brain(&self, volume: usize) -> Option<&SplitBrain> {
         let volume = VolumeIndex(volume);
-        self.peers.iter().find_map(|peer| peer.volumes[volume].split_brain.as_ref())
+        self.peers.iter().find_map(|peer| peer.volumes[volume].split_brain.unresolved.as_ref())
     }
 }

@@ -5,3 +5,4 @@ pub(super) mod resolution;
 pub mod snapshot;
 pub(super) mod snapshot_copy;
 pub(super) mod snapshot_read;
+pub(super) mod state;

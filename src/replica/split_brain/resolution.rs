@@ -113,10 +113,10 @@ impl Resource {
                 self.end_link(peer, ConnectionState::Disconnecting);
             }
             let state = &mut self.peers[peer];
-            state.discard_my_data = !keeps_ours;
-            state.without_undo = without_undo;
-            state.decided = Some(if keeps_ours { Decided::KeepOurs } else { Decided::KeepTheirs });
-            state.reason = None;
+            state.split_brain.discard_my_data = !keeps_ours;
+            state.split_brain.without_undo = without_undo;
+            state.split_brain.decision = Some(if keeps_ours { Decided::KeepOurs } else { Decided::KeepTheirs });
+            state.attempts.reason = None;
             self.start_connecting(peer, Duration::ZERO);
         }
         Ok(())
@@ -130,13 +130,13 @@ impl Resource {
         // The loser saves its data before it replies to the source's bitmap. Until then it can still back out.
         let is_under_way = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
         let agrees = |peer: PeerIndex| {
-            let is_solved = |volume: VolumeIndex| self.peers[peer].volumes[volume].split_brain.is_none();
+            let is_solved = |volume: VolumeIndex| self.peers[peer].volumes[volume].split_brain.unresolved.is_none();
             volumes.clone().all(|volume| is_under_way(self.view(volume, peer).conn) && is_solved(volume))
         };
         let result = if self.peers.indices().all(agrees) {
             Ok(())
         } else if let Some(alone) = self.peers.iter().find(|peer| matches!(peer.connection, Connection::Off)) {
-            let reason = alone.reason.clone().unwrap_or_else(|| "the connection attempt was cancelled".into());
+            let reason = alone.attempts.reason.clone().unwrap_or_else(|| "the connection attempt was cancelled".into());
             let refusal = Refusal::state(StateRefusal::NeedConnection, reason);
             Err(refusal.next(format!("split-brain show {}", self.settings.name)))
         } else {
@@ -163,7 +163,7 @@ impl Resource {
 
     fn forget_decision(&mut self) {
         self.commands.resolving = None;
-        self.peers.iter_mut().for_each(|peer| peer.decided = None);
+        self.peers.iter_mut().for_each(|peer| peer.split_brain.decision = None);
     }
 
     /// The resolution field for the local `Protocol` packet. A promotion cancels discard-my-data, and with it the
@@ -171,9 +171,9 @@ impl Resource {
     pub(in crate::replica) fn own_word(&self, peer: PeerIndex) -> Option<Word> {
         let is_known = self.has_feature(peer, Features::WORDS);
         let state = &self.peers[peer];
-        let holds = match state.decided? {
-            Decided::KeepOurs => !state.discard_my_data,
-            Decided::KeepTheirs => state.discard_my_data,
+        let holds = match state.split_brain.decision? {
+            Decided::KeepOurs => !state.split_brain.discard_my_data,
+            Decided::KeepTheirs => state.split_brain.discard_my_data,
         };
         (is_known && holds).then_some(Word::Decided)
     }
@@ -200,7 +200,7 @@ impl Resource {
                     "{name} is StandAlone after a split brain; resolve it with shimai split-brain resolve --keep \
                      NODE {resource}"
                 );
-                self.peers[peer].reason = Some(reason);
+                self.peers[peer].attempts.reason = Some(reason);
                 if self.going_down {
                     self.set_connection(peer, ConnectionState::StandAlone);
                 } else {
@@ -212,7 +212,8 @@ impl Resource {
                 self.stand_alone_and_listen(peer, &sentence);
             }
             Word::Decided => {
-                let both_keep = self.peers[peer].decided == Some(Decided::KeepOurs) && !theirs.discard_my_data;
+                let both_keep =
+                    self.peers[peer].split_brain.decision == Some(Decided::KeepOurs) && !theirs.discard_my_data;
                 if both_keep {
                     let sentence = "the operators of both nodes chose to keep their own data; choose one node";
                     self.stand_alone_and_listen(peer, sentence);
@@ -259,19 +260,19 @@ impl Resource {
     pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: &str) {
         let knows_words = self.has_feature(peer, Features::WORDS);
         self.stand_alone(peer, reason);
-        self.peers[peer].listens = knows_words && !self.going_down;
+        self.peers[peer].split_brain.is_listening = knows_words && !self.going_down;
     }
 
     pub(in crate::replica) fn stop_listening(&mut self, peer: PeerIndex) {
-        self.peers[peer].listens = false;
+        self.peers[peer].split_brain.is_listening = false;
         self.dismiss(peer, Closing::AtOnce);
     }
 
     /// Accepts an incoming socket for a resolution connection.
     pub(in crate::replica) fn give_audience(&mut self, peer: PeerIndex, socket: SocketId) {
-        let now = self.now;
+        let now = self.out.now;
         let times = self.peers[peer].times();
-        let audience = self.peers[peer].audience.get_or_insert_with(|| {
+        let audience = self.peers[peer].split_brain.resolution_connection.get_or_insert_with(|| {
             let stage = Stage::Meeting(Establish::begin_accepting(now, times));
             Box::new(Audience { stage, ends: now + AUDIENCE_MAX })
         });
@@ -280,13 +281,13 @@ impl Resource {
             establish.on_accepted(now, socket, &mut steps);
             self.perform_establish(peer, &steps);
         } else {
-            self.actions.push(Action::Close { socket, how: Closing::AtOnce });
+            self.out.actions.push(Action::Close { socket, how: Closing::AtOnce });
         }
     }
 
     pub(in crate::replica) fn on_audience_received(&mut self, peer: PeerIndex, socket: SocketId, bytes: &Bytes) {
-        let now = self.now;
-        let Some(audience) = &mut self.peers[peer].audience else { return };
+        let now = self.out.now;
+        let Some(audience) = &mut self.peers[peer].split_brain.resolution_connection else { return };
         match &mut audience.stage {
             Stage::Meeting(establish) => {
                 let mut steps = Vec::new();
@@ -303,10 +304,11 @@ impl Resource {
     }
 
     fn begin_speaking(&mut self, peer: PeerIndex) {
-        let Some(audience) = self.peers[peer].audience.take() else { return };
+        let Some(audience) = self.peers[peer].split_brain.resolution_connection.take() else { return };
         let Audience { stage: Stage::Meeting(establish), ends } = *audience else { return };
         if !establish.is_complete() {
-            self.peers[peer].audience = Some(Box::new(Audience { stage: Stage::Meeting(establish), ends }));
+            self.peers[peer].split_brain.resolution_connection =
+                Some(Box::new(Audience { stage: Stage::Meeting(establish), ends }));
             return;
         }
         let mut steps = Vec::new();
@@ -314,22 +316,23 @@ impl Resource {
         self.perform_establish(peer, &steps);
         let (version, features) = (PROTOCOL_BEFORE_AGREEMENT, Features::NONE);
         let speaker = Speaker { sockets: [data, meta], reader, version, features, phase: Phase::Features };
-        self.peers[peer].audience = Some(Box::new(Audience { stage: Stage::Speaking(speaker), ends }));
+        self.peers[peer].split_brain.resolution_connection =
+            Some(Box::new(Audience { stage: Stage::Speaking(speaker), ends }));
         let own = self.own_features(peer);
         self.say_in_audience(peer, &Packet::ConnectionFeatures(own));
         self.listen(peer);
     }
 
     fn say_in_audience(&mut self, peer: PeerIndex, packet: &Packet) {
-        let Some(speaker) = self.peers[peer].speaker() else { return };
+        let Some(speaker) = self.peers[peer].split_brain.speaker() else { return };
         let (socket, version, features) = (speaker.sockets[0], speaker.version, speaker.features);
-        packet.encode(version, features, VolumeNumber(0), &mut self.out);
-        let head = self.out.split().freeze();
-        self.actions.push(Action::Send { socket, head, payload: None });
+        packet.encode(version, features, VolumeNumber(0), &mut self.out.heads);
+        let head = self.out.heads.split().freeze();
+        self.out.actions.push(Action::Send { socket, head, payload: None });
     }
 
     fn listen(&mut self, peer: PeerIndex) {
-        while let Some(speaker) = self.peers[peer].speaker() {
+        while let Some(speaker) = self.peers[peer].split_brain.speaker() {
             match speaker.reader.next() {
                 Ok(Some((_, packet))) => self.on_audience_packet(peer, packet),
                 Ok(None) => return,
@@ -341,7 +344,7 @@ impl Resource {
     /// Runs the same steps as `handshake` on a resolution connection, up to the peer's `Protocol`. The local `Protocol`
     /// is the reply.
     fn on_audience_packet(&mut self, peer: PeerIndex, packet: Packet) {
-        let Some(speaker) = self.peers[peer].speaker() else { return };
+        let Some(speaker) = self.peers[peer].split_brain.speaker() else { return };
         match (&speaker.phase, packet) {
             (_, Packet::InitialData | Packet::InitialMeta) => {}
             (Phase::Features, Packet::ConnectionFeatures(theirs)) => {
@@ -351,7 +354,7 @@ impl Resource {
                 };
                 let secret = self.peers[peer].digests.authentication.is_some();
                 let challenge = self.random.challenge();
-                let Some(speaker) = self.peers[peer].speaker() else { return };
+                let Some(speaker) = self.peers[peer].split_brain.speaker() else { return };
                 (speaker.version, speaker.features) = (version, features);
                 speaker.reader.agree(version, features);
                 speaker.phase = if secret { Phase::Challenge(challenge) } else { Phase::Protocol };
@@ -372,7 +375,7 @@ impl Resource {
                 if !expected.is_some_and(|expected| equal(&expected, &theirs)) {
                     return self.send_away(peer, "authentication failed");
                 }
-                if let Some(speaker) = self.peers[peer].speaker() {
+                if let Some(speaker) = self.peers[peer].split_brain.speaker() {
                     speaker.phase = Phase::Protocol;
                 }
             }
@@ -397,9 +400,9 @@ impl Resource {
             Word::Heard => {
                 let kept = if theirs.discard_my_data { "our" } else { "its" };
                 self.log(LogLevel::Warn, format!("the operator of {name} chose to keep {kept} data"));
-                self.peers[peer].reason = None;
-                self.peers[peer].discard_my_data = false;
-                self.peers[peer].without_undo = false;
+                self.peers[peer].attempts.reason = None;
+                self.peers[peer].split_brain.discard_my_data = false;
+                self.peers[peer].split_brain.without_undo = false;
                 self.start_connecting(peer, RECONNECT_PAUSE);
                 if !theirs.discard_my_data {
                     self.give_up_own(peer);
@@ -424,7 +427,7 @@ impl Resource {
     }
 
     fn dismiss(&mut self, peer: PeerIndex, how: Closing) {
-        let Some(audience) = self.peers[peer].audience.take() else { return };
+        let Some(audience) = self.peers[peer].split_brain.resolution_connection.take() else { return };
         match audience.stage {
             Stage::Meeting(establish) => {
                 let mut steps = Vec::new();
@@ -432,14 +435,14 @@ impl Resource {
                 self.perform_establish(peer, &steps);
             }
             Stage::Speaking(speaker) => {
-                self.actions.extend(speaker.sockets.map(|socket| Action::Close { socket, how }));
+                self.out.actions.extend(speaker.sockets.map(|socket| Action::Close { socket, how }));
             }
         }
     }
 
     pub(in crate::replica) fn on_audience_closed(&mut self, peer: PeerIndex, socket: SocketId) {
-        let now = self.now;
-        let Some(audience) = &mut self.peers[peer].audience else { return };
+        let now = self.out.now;
+        let Some(audience) = &mut self.peers[peer].split_brain.resolution_connection else { return };
         let mut steps = Vec::new();
         let is_over = match &mut audience.stage {
             Stage::Meeting(establish) => establish.on_closed(now, socket, &mut steps),
@@ -452,19 +455,19 @@ impl Resource {
     }
 
     pub(in crate::replica) fn audience_deadline(&self, peer: PeerIndex) -> Option<Instant> {
-        self.peers[peer].audience.as_ref().map(|audience| audience.ends)
+        self.peers[peer].split_brain.resolution_connection.as_ref().map(|audience| audience.ends)
     }
 
     pub(in crate::replica) fn on_audience_timer(&mut self, peer: PeerIndex) {
-        if self.audience_deadline(peer).is_some_and(|ends| ends <= self.now) {
+        if self.audience_deadline(peer).is_some_and(|ends| ends <= self.out.now) {
             self.send_away(peer, "it timed out");
         }
     }
 }
 
-impl crate::replica::connection::link::Peer {
+impl super::state::PeerSplitBrain {
     fn speaker(&mut self) -> Option<&mut Speaker> {
-        match &mut self.audience.as_mut()?.stage {
+        match &mut self.resolution_connection.as_mut()?.stage {
             Stage::Meeting(_) => None,
             Stage::Speaking(speaker) => Some(speaker),
         }

@@ -35,10 +35,10 @@ use crate::model::units::{BlockIndex, Sector};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::volume::Pending;
 
 /// An operation on the store of an undo snapshot.
 #[derive(Clone, Debug)]
@@ -300,8 +300,8 @@ impl Resource {
         pending: StorePending,
         operation: StoreOperation,
     ) {
-        let ticket = Ticket(self.stores.insert(pending) as u64);
-        self.actions.push(Action::Store { volume: volume.0, ticket, snapshot, operation });
+        let ticket = Ticket(self.split_brain.store_operations.insert(pending) as u64);
+        self.out.actions.push(Action::Store { volume: volume.0, ticket, snapshot, operation });
     }
 
     /// Starts the undo snapshot for a resync that discards local writes, once the source's bitmap has arrived.
@@ -317,7 +317,8 @@ impl Resource {
     fn open_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, online: Option<Online>) {
         let sectors = self.volumes[volume].device_sectors;
         let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
-        let changed_blocks = self.peers[peer].volumes[volume].told_blocks.filter(|_| online.is_none());
+        let changed_blocks =
+            self.peers[peer].volumes[volume].handshake.sent_changed_blocks.filter(|_| online.is_none());
         let name = self.peers[peer].settings.name.clone();
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let mark = DiskMark::of(&disk.superblock);
@@ -425,7 +426,7 @@ impl Resource {
         let held = making.held.len();
         let is_awaited = match online {
             None => conn == ConnectionState::WfBitMapT,
-            Some(Online::Repair) => self.volumes[volume].repair.is_saving(),
+            Some(Online::Repair) => self.volumes[volume].verify.repair.is_saving(),
             Some(Online::Resync) => matches!(conn, ConnectionState::WfSyncUuid | ConnectionState::Behind),
         };
         if !self.volumes[volume].has_disk() || !is_awaited {
@@ -448,7 +449,7 @@ impl Resource {
     /// The number of writes to the data that are in flight or held.
     fn data_writes(&self, volume: VolumeIndex) -> usize {
         let writes = self.pending.iter().filter(|(_, ticketed)| match &ticketed.pending {
-            Pending::LocalWrite(write) => self.writes[*write].volume == volume,
+            Pending::LocalWrite(write) => self.requests.writes[*write].volume == volume,
             Pending::PeerWrite(write) => self.peer_write_volume(*write) == volume,
             Pending::TargetWrite(write) => self.target_write_volume(*write) == volume,
             Pending::Repair(run) => self.run_volume(*run) == volume,
@@ -463,14 +464,14 @@ impl Resource {
         let (Some(making), Some(disk)) = (state.snapshots.making.as_mut(), state.disk.as_ref()) else { return };
         let source = &self.peers[making.peer];
         let slot = disk.slot(source.settings.node_id.index());
-        let theirs = source.volumes[volume].their_bits.as_deref().map(|bits| (bits, 0));
+        let theirs = source.volumes[volume].resync.source_bitmap.as_deref().map(|bits| (bits, 0));
         let differing = match making.is_invalidated {
             _ if making.online == Some(Online::Resync) => [None, None],
             true => [disk.before_invalidation.as_ref().map(|before| (before, 0)), None],
             // The peer's bits also cover everything that was written during an outage. Those blocks are copied on write.
             false
                 if making.online.is_none()
-                    && source.volumes[volume].keeps_only_differences
+                    && source.volumes[volume].split_brain.snapshot_is_for_differences
                     && disk.bitmap.count(slot) > 0 =>
             {
                 [Some((&disk.bitmap, slot)), None]
@@ -495,7 +496,7 @@ impl Resource {
         if making.copies.is_idle() && next(cursor).is_none() {
             if making.online == Some(Online::Repair) {
                 making.stage = Stage::Holding;
-                self.stirred = true;
+                self.out.needs_another_pass = true;
             } else {
                 self.flush_for_snapshot(volume);
             }
@@ -540,8 +541,8 @@ impl Resource {
 
     /// Handles the completion of a store operation.
     pub(in crate::replica) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, String>) {
-        self.stirred = true;
-        match (self.stores.remove(ticket.0 as usize), result) {
+        self.out.needs_another_pass = true;
+        match (self.split_brain.store_operations.remove(ticket.0 as usize), result) {
             (StorePending::Undo { read, start }, result) => self.on_undo_stored(read, start, result),
             (StorePending::Begin { volume, number }, Ok(_)) => {
                 if let Some(making) = self.volumes[volume].snapshots.making(number) {
@@ -620,7 +621,7 @@ impl Resource {
             return self.on_repair_snapshot(volume, Err(reason));
         }
         // Every bit is set after an invalidation under the manager, and on a reverted disk: the whole copy is given up.
-        let is_given_up = self.peers[peer].volumes[volume].keeps_only_differences
+        let is_given_up = self.peers[peer].volumes[volume].split_brain.snapshot_is_for_differences
             && self.volumes[volume].disk.as_ref().is_some_and(|disk| {
                 disk.bitmap.count(disk.slot(self.peers[peer].settings.node_id.index())) >= disk.bitmap.blocks()
             });
@@ -657,7 +658,7 @@ impl Resource {
     pub(in crate::replica) fn saves_only_differences(&self, volume: VolumeIndex, number: u64) -> bool {
         let snapshots = &self.volumes[volume].snapshots;
         let making = snapshots.making.as_ref().filter(|_| snapshots.holds_up_resync(number));
-        making.is_some_and(|making| self.peers[making.peer].volumes[volume].keeps_only_differences)
+        making.is_some_and(|making| self.peers[making.peer].volumes[volume].split_brain.snapshot_is_for_differences)
     }
 
     /// A block may differ because it is unreadable, and then only the resync can heal it.
@@ -699,7 +700,7 @@ impl Resource {
         let before = snapshots.over.take().map(|(_, held)| held).unwrap_or_default();
         let held = live.held.into_iter().map(|Held { ticket, operation, .. }| (ticket, operation));
         snapshots.over = Some((live.number, before.into_iter().chain(held).collect()));
-        self.stirred = true;
+        self.out.needs_another_pass = true;
         self.remove_store(volume, live.number);
         true
     }

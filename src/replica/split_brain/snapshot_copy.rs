@@ -26,9 +26,9 @@ use crate::model::state::DiskState;
 use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, Sector, SectorRange};
 use crate::model::zeroes::is_zero;
 use crate::replica::action::{Area, DiskOperation, LogLevel};
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::VolumeIndex;
-use crate::replica::volume::Pending;
 use crate::replica::{Resource, volume};
 
 /// The most blocks read and saved in one operation: 256 KiB.
@@ -258,9 +258,9 @@ impl Resource {
             }
             Err(error) if self.saves_only_differences(volume, number) => self.skip_unreadable_snapshot(volume, &error),
             // No operator is present to reconnect, but the manager periodically reattaches a dropped disk.
-            Err(error) if self.door.is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
+            Err(error) if self.lease.gate.is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
                 let volume_number = self.volumes[volume].settings.number;
-                self.volumes[volume].dropped_because = Some(error.to_string());
+                self.volumes[volume].backing.detach_reason = Some(error.to_string());
                 self.log(LogLevel::Error, format!("volume {volume_number}: local {error}"));
                 self.fail_disk(volume);
             }
@@ -324,7 +324,7 @@ impl Resource {
 
     /// Submits a held operation to the disk and starts its `disk-timeout`.
     pub(in crate::replica) fn begin_held(&mut self, volume: VolumeIndex, ticket: Ticket, operation: DiskOperation) {
-        self.pending[ticket.0 as usize].since = Some(self.now);
+        self.pending[ticket.0 as usize].since = Some(self.out.now);
         self.ask_disk(volume, ticket, operation);
     }
 

@@ -12,9 +12,9 @@ use crate::model::ids::RequestId;
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, RequestError};
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::VolumeIndex;
-use crate::replica::volume::Pending;
 
 /// The largest piece of a snapshot read, in sectors.
 const PIECE_SECTORS: u64 = 2048;
@@ -35,11 +35,11 @@ impl Resource {
     pub(in crate::replica) fn on_undo_request(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange) {
         let live = self.volumes[volume].snapshots.live.as_ref();
         let Some(live) = live.filter(|live| range.end().0 <= live.sectors) else {
-            return self.actions.push(Action::Reply { id, result: Err(RequestError::NoData) });
+            return self.out.actions.push(Action::Reply { id, result: Err(RequestError::NoData) });
         };
         let number = live.number;
         let read = UndoRead { id, volume, number, parts: BTreeMap::new(), left: 1, failed: None };
-        let read = self.undo_reads.insert(read);
+        let read = self.split_brain.undo_reads.insert(read);
         let mut start = range.start.0;
         while start < range.end().0 {
             let sectors = PIECE_SECTORS.min(range.end().0 - start);
@@ -52,11 +52,11 @@ impl Resource {
     /// Reads a range of the image from the store or the disk. `found` is the range's disk data, if it has been read
     /// already.
     fn read_old(&mut self, read: usize, range: SectorRange, found: Option<&Bytes>) {
-        let (volume, number) = (self.undo_reads[read].volume, self.undo_reads[read].number);
+        let (volume, number) = (self.split_brain.undo_reads[read].volume, self.split_brain.undo_reads[read].number);
         let mut start = range.start.0;
         while start < range.end().0 {
             let Some(live) = self.volumes[volume].snapshots.live(number) else {
-                self.undo_reads[read].failed = Some(RequestError::NoData);
+                self.split_brain.undo_reads[read].failed = Some(RequestError::NoData);
                 return;
             };
             let block = start / BLOCK_SECTORS;
@@ -65,22 +65,22 @@ impl Resource {
             let bytes = (stop - start) * SECTOR_BYTES;
             match found {
                 _ if is_saved => {
-                    self.undo_reads[read].left += 1;
+                    self.split_brain.undo_reads[read].left += 1;
                     let operation = StoreOperation::Read { start: Sector(start), bytes };
                     self.store(volume, number, StorePending::Undo { read, start }, operation);
                 }
                 Some(found) => {
                     let at = ((start - range.start.0) * SECTOR_BYTES) as usize;
                     let part = found.slice(at..at + bytes as usize);
-                    self.undo_reads[read].parts.insert(start, part);
+                    self.split_brain.undo_reads[read].parts.insert(start, part);
                 }
                 None if self.volumes[volume].has_disk() => {
-                    self.undo_reads[read].left += 1;
+                    self.split_brain.undo_reads[read].left += 1;
                     let range = SectorRange { start: Sector(start), sectors: stop - start };
                     let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes };
                     self.disk_operation(volume, Pending::UndoRead(read, range), operation);
                 }
-                None => self.undo_reads[read].failed = Some(RequestError::NoData),
+                None => self.split_brain.undo_reads[read].failed = Some(RequestError::NoData),
             }
             start = stop;
         }
@@ -94,16 +94,16 @@ impl Resource {
     ) {
         match result {
             Ok(bytes) => self.read_old(read, range, Some(&bytes)),
-            Err(_) => self.undo_reads[read].failed = Some(RequestError::Disk),
+            Err(_) => self.split_brain.undo_reads[read].failed = Some(RequestError::Disk),
         }
         self.end_undo_part(read);
     }
 
     pub(in crate::replica) fn on_undo_stored(&mut self, read: usize, start: u64, result: Result<Bytes, String>) {
         match result {
-            Ok(bytes) => _ = self.undo_reads[read].parts.insert(start, bytes),
+            Ok(bytes) => _ = self.split_brain.undo_reads[read].parts.insert(start, bytes),
             Err(reason) => {
-                self.undo_reads[read].failed = Some(RequestError::Disk);
+                self.split_brain.undo_reads[read].failed = Some(RequestError::Disk);
                 self.log(crate::replica::action::LogLevel::Error, format!("a snapshot cannot be read: {reason}"));
             }
         }
@@ -111,13 +111,13 @@ impl Resource {
     }
 
     fn end_undo_part(&mut self, read: usize) {
-        let state = &mut self.undo_reads[read];
+        let state = &mut self.split_brain.undo_reads[read];
         state.left -= 1;
         if state.left > 0 {
             return;
         }
-        let UndoRead { id, parts, failed, .. } = self.undo_reads.remove(read);
+        let UndoRead { id, parts, failed, .. } = self.split_brain.undo_reads.remove(read);
         let result = failed.map_or_else(|| Ok(parts.into_values().collect()), Err);
-        self.actions.push(Action::Reply { id, result });
+        self.out.actions.push(Action::Reply { id, result });
     }
 }

@@ -110,7 +110,7 @@ impl Resource {
             let reason = format!("invalid state word: {:#010x}", word.0);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
-        if self.peers[peer].volumes[volume].sync_added
+        if self.peers[peer].volumes[volume].resync.sync_added
             && self.view(volume, peer).conn == ConnectionState::WfSyncUuid
             && theirs.role != self.peers[peer].role
         {
@@ -127,8 +127,9 @@ impl Resource {
         }
         let attaches =
             theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn == ConnectionState::Connected;
-        self.peers[peer].volumes[volume].deferred_state = (attaches && !self.is_at_rest(volume)).then_some(word);
-        if self.peers[peer].volumes[volume].deferred_state.is_some() {
+        self.peers[peer].volumes[volume].handshake.deferred_state =
+            (attaches && !self.is_at_rest(volume)).then_some(word);
+        if self.peers[peer].volumes[volume].handshake.deferred_state.is_some() {
             return;
         }
         self.forget_leaving_disk(volume, peer, &mut theirs);
@@ -172,7 +173,7 @@ impl Resource {
             }
             // If the peer may have the current generation while the bitmap is relative to another, continuing alone
             // needs a new one.
-            self.peers[peer].volumes[volume].target_may_be_done = self.has_same_generation(volume, peer);
+            self.peers[peer].volumes[volume].handshake.target_may_be_done = self.has_same_generation(volume, peer);
         }
         self.take_state(volume, peer, old, new, theirs);
         self.accept_peer_data(volume, peer, word);
@@ -181,7 +182,7 @@ impl Resource {
     /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
     /// is durable.
     fn is_at_rest(&self, volume: VolumeIndex) -> bool {
-        let is_written = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
+        let is_written = self.receiver.writes.iter().any(|(_, write)| write.volume == volume);
         let state = &self.volumes[volume];
         // A disk that is also attaching has already been announced to the peer.
         state.disk_state == DiskState::Negotiating
@@ -190,7 +191,7 @@ impl Resource {
 
     /// Ignores the disk state in a P_STATE that was in flight when this node agreed to the peer's detach.
     fn forget_leaving_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &mut Theirs) {
-        let agreed = &mut self.peers[peer].volumes[volume].detach_agreed;
+        let agreed = &mut self.peers[peer].volumes[volume].handshake.detach_agreed;
         if *agreed && theirs.disk > DiskState::Negotiating {
             (theirs.disk, theirs.real_disk) = (DiskState::Failed, DiskState::Failed);
         } else {
@@ -200,7 +201,7 @@ impl Resource {
 
     /// Ignores the Inconsistent disk state in a P_STATE that was in flight when this node skipped the initial sync.
     fn overlook_old_word(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord, theirs: &mut Theirs) {
-        let declared = &mut self.peers[peer].volumes[volume].declared_equal;
+        let declared = &mut self.peers[peer].volumes[volume].handshake.declared_equal;
         let is_old = word.pdsk() < DiskState::UpToDate.number();
         if *declared && is_old && theirs.disk == DiskState::Inconsistent {
             (theirs.disk, theirs.real_disk) = (DiskState::UpToDate, DiskState::UpToDate);
@@ -236,7 +237,7 @@ impl Resource {
             }
             return;
         }
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
+        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
             // A newer P_STATE supersedes the saved one.
             resync.last_word = None;
         }
@@ -253,7 +254,7 @@ impl Resource {
     fn answer_deferred(&mut self) {
         for volume in self.volumes.indices() {
             for peer in self.peers.indices() {
-                if let Some(word) = self.peers[peer].volumes[volume].deferred_state.take() {
+                if let Some(word) = self.peers[peer].volumes[volume].handshake.deferred_state.take() {
                     self.on_state(volume, peer, word);
                 }
             }
@@ -263,7 +264,7 @@ impl Resource {
     /// Applies deferred peer states: those of attaching peers, then those of targets whose resync was aborted.
     pub(in crate::replica) fn settle_late_words(&mut self) {
         self.answer_deferred();
-        while let Some((volume, peer, word)) = self.late_words.pop_front() {
+        while let Some((volume, peer, word)) = self.resync.deferred_states.pop_front() {
             let is_heard = self.view(volume, peer).conn >= ConnectionState::Connected;
             if is_heard && self.peers[peer].link().is_some() {
                 self.on_state(volume, peer, word);
@@ -273,12 +274,12 @@ impl Resource {
 
     fn must_decide(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, theirs: Theirs) -> bool {
         use ConnectionState as C;
-        let known = self.peers[peer].volumes[volume].uuids.is_some() && self.volumes[volume].has_disk();
+        let known = self.peers[peer].volumes[volume].handshake.uuids.is_some() && self.volumes[volume].has_disk();
         if !known || theirs.disk < DiskState::Negotiating {
             return false;
         }
         let negotiating = theirs.disk == DiskState::Negotiating || old.disk == DiskState::Negotiating;
-        let forced = std::mem::take(&mut self.peers[peer].volumes[volume].consider_resync);
+        let forced = std::mem::take(&mut self.peers[peer].volumes[volume].handshake.consider_resync);
         // The same case as `forced`, but an older P_STATE has undone the agreed state. This is the next P_STATE.
         let declared_good = old.disk == DiskState::Inconsistent
             && old.pdsk == DiskState::Inconsistent
@@ -294,7 +295,7 @@ impl Resource {
     /// Compares generations, prepares the outcome (UUID repairs, all bits set for a full resync), and returns the new
     /// connection state.
     fn decide(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Theirs) -> Result<ConnectionState, NoWay> {
-        if self.peers[peer].loss_told && self.peers[peer].kept.is_none() {
+        if self.peers[peer].lease.loss_reported && self.peers[peer].kept.is_none() {
             // The peer's disk must stay consistent while it is in the in-sync set.
             return Err(NoWay::AgainstRecord(
                 "the peer's disk is back, and will be compared once the cluster has recorded its loss",
@@ -302,7 +303,8 @@ impl Resource {
         }
         let mut own = self.own_tuple(volume, peer).expect("asked only with a disk");
         // Both nodes must use the same counts, and applications may have written since the local count was sent.
-        own.changed_blocks = self.peers[peer].volumes[volume].told_blocks.unwrap_or(own.changed_blocks);
+        own.changed_blocks =
+            self.peers[peer].volumes[volume].handshake.sent_changed_blocks.unwrap_or(own.changed_blocks);
         let mut other = self.peer_tuple(volume, peer).expect("asked only with the peer's tuple");
         let link = self.peers[peer].link().expect("a packet came from it");
         let context = Context {
@@ -327,8 +329,9 @@ impl Resource {
         self.log(LogLevel::Info, format!("volume {number}: peer {other}"));
         self.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
         let at = &mut self.peers[peer].volumes[volume];
-        at.refused_attach = None;
-        at.split_brain = decision.split_brain.then(|| SplitBrain { theirs: other, divergence: at.divergence.clone() });
+        at.handshake.refused_attach = None;
+        at.split_brain.unresolved =
+            decision.split_brain.then(|| SplitBrain { theirs: other, divergence: at.split_brain.divergence.clone() });
         if decision.split_brain {
             self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
         }
@@ -380,12 +383,12 @@ impl Resource {
             return Err(NoWay::Refused(RefuseReason::LoserInUse));
         }
         let discards = matches!(decision.outcome, Outcome::Target { .. }) && discards(verdict.strategy, &own);
-        self.peers[peer].volumes[volume].keeps_first =
-            discards && self.volumes[volume].settings.split_brain_undo && !self.peers[peer].without_undo;
+        self.peers[peer].volumes[volume].split_brain.needs_snapshot =
+            discards && self.volumes[volume].settings.split_brain_undo && !self.peers[peer].split_brain.without_undo;
         self.plan_snapshot_of_differences(volume, peer, decision.outcome);
         self.accept_peer_disk(volume, peer, decision.outcome);
         // The split brain, if any, is resolved.
-        self.peers[peer].volumes[volume].split_brain = None;
+        self.peers[peer].volumes[volume].split_brain.unresolved = None;
         if let Some(repair) = verdict.repair {
             self.repair(volume, peer, repair, &mut other);
         }
@@ -414,12 +417,12 @@ impl Resource {
             }
             self.commands.demotion = Some(CommandId::OF_THE_MACHINE);
         }
-        self.peers[peer].discard_my_data = true;
+        self.peers[peer].split_brain.discard_my_data = true;
     }
 
     /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
     fn policies(&self, peer: PeerIndex, own_disk: DiskState, theirs: Theirs) -> Policies {
-        if self.door.is_managed() {
+        if self.lease.gate.is_managed() {
             // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
             // replica is right.
             return Policies::default();
@@ -453,7 +456,7 @@ impl Resource {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             repair.apply(&mut disk.superblock.generations, index, rules, other);
         }
-        if let Some(uuids) = self.peers[peer].volumes[volume].uuids.as_mut() {
+        if let Some(uuids) = self.peers[peer].volumes[volume].handshake.uuids.as_mut() {
             uuids.bitmap = other.bitmap;
             uuids.history = other.history;
         }
@@ -493,20 +496,21 @@ impl Resource {
             && self.view(volume, peer).conn == ConnectionState::Connected
         {
             let sentence = format!("attach refused by the handshake: {sentence}");
-            self.volumes[volume].dropped_because = Some(sentence.clone());
+            self.volumes[volume].backing.detach_reason = Some(sentence.clone());
             self.log(LogLevel::Error, sentence);
             self.begin_close(volume);
             return;
         }
         if theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn >= ConnectionState::Connected {
             self.log(LogLevel::Error, format!("the peer's attach was refused: {sentence}"));
-            self.peers[peer].volumes[volume].refused_attach = Some(reason);
+            self.peers[peer].volumes[volume].handshake.refused_attach = Some(reason);
             // The peer must reach the same result so that it detaches its disk.
             self.send_uuids(volume, peer);
             self.send_state(volume, peer);
             return;
         }
-        let retries = self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.door.is_managed();
+        let retries =
+            self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.lease.gate.is_managed();
         // While frozen, this node continued under the generation of a peer that may still see it as its resync target.
         if reason == RefuseReason::PrimaryWouldBecomeTarget
             && (retries || self.begin_due_generations_if_equal(volume, peer))
@@ -531,7 +535,7 @@ impl Resource {
         let is_compared = theirs.disk >= DiskState::Negotiating;
         if new.disk == DiskState::Negotiating && !is_compared && self.is_passed_by(volume) {
             let sentence = "the disk being attached is outdated, and the disk to compare it with is gone";
-            self.volumes[volume].dropped_because = Some(sentence.to_owned());
+            self.volumes[volume].backing.detach_reason = Some(sentence.to_owned());
             self.log(LogLevel::Error, sentence);
             self.fail_disk(volume);
             if self.peers[peer].link().is_none() {
@@ -543,7 +547,7 @@ impl Resource {
         }
         // A P_STATE sent before the peer learned of the local disk decides nothing about that disk.
         let comparable = is_compared && old.conn >= C::Connected;
-        let waits = comparable && self.peers[peer].volumes[volume].uuids.is_none();
+        let waits = comparable && self.peers[peer].volumes[volume].handshake.uuids.is_none();
         if waits && new.disk == DiskState::Negotiating && new.pdsk == DiskState::Outdated {
             // The state rules would treat both disks as compared, and therefore as current.
             new.pdsk = old.pdsk;
@@ -551,8 +555,12 @@ impl Resource {
         if new.disk == DiskState::Negotiating && matches!(new.conn, C::Connected | C::WfBitMapS) && !waits {
             let state = &self.volumes[volume];
             // The peer may have acknowledged the refused writes from its own disk before losing that disk.
-            let is_behind = !is_compared && state.has_refused_writes;
-            new.disk = if is_behind { state.remembered.min(DiskState::Outdated) } else { state.remembered };
+            let is_behind = !is_compared && state.receiver.has_refused_writes;
+            new.disk = if is_behind {
+                state.backing.metadata_disk_state.min(DiskState::Outdated)
+            } else {
+                state.backing.metadata_disk_state
+            };
         }
         if !is_compared {
             let arrives = old.conn < C::Connected || old.disk == DiskState::Negotiating;
@@ -571,17 +579,17 @@ impl Resource {
         let origin = if old.conn < C::Connected && new.conn >= C::Connected { Origin::Wish } else { Origin::Fact };
         if new.conn >= C::Connected && old.disk == DiskState::Negotiating && is_compared {
             // The disks were compared, so a resync supplies the writes that the local disk missed.
-            self.volumes[volume].left_behind = false;
+            self.volumes[volume].generations.disk_missed_writes = false;
         }
         if is_compared && (old.conn < C::Connected || old.disk == DiskState::Negotiating && new.disk != old.disk) {
-            self.volumes[volume].has_refused_writes = false;
+            self.volumes[volume].receiver.has_refused_writes = false;
         }
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
             // The peer did not ask before its promotion, or did not wait for the reply.
             let sentence = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
             return self.refuse_as_we_are(peer, &sentence);
         }
-        let has_writes = self.suspended_no_data || !self.volumes[volume].owed.is_empty();
+        let has_writes = self.suspended_no_data || !self.volumes[volume].requests.to_retransmit.is_empty();
         if has_writes
             && old.conn == C::Connected
             && theirs.disk == DiskState::Negotiating
@@ -598,7 +606,7 @@ impl Resource {
             return self.refuse_as_we_are(peer, &format!("{refusal}: the states of the two nodes conflict"));
         }
         if old.conn < C::Connected {
-            self.peers[peer].reason = None;
+            self.peers[peer].attempts.reason = None;
             self.forget_terms_if_all_connected(peer);
             self.exchange_generations(volume, peer);
         }
@@ -632,8 +640,8 @@ impl Resource {
     fn forget_terms_if_all_connected(&mut self, peer: PeerIndex) {
         let all = self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if all {
-            self.peers[peer].discard_my_data = false;
-            self.peers[peer].has_new_terms = false;
+            self.peers[peer].split_brain.discard_my_data = false;
+            self.peers[peer].attempts.has_new_options = false;
         }
     }
 
@@ -644,7 +652,7 @@ impl Resource {
             && !self.is_other_than_exposed(volume, peer)
             && let Some(tuple) = self.peer_tuple(volume, peer)
         {
-            self.volumes[volume].exposed = tuple.current;
+            self.volumes[volume].generations.exposed = tuple.current;
         }
     }
 }

@@ -88,7 +88,7 @@ impl Resource {
         let found = state.record.candidates.iter().find(|(size, _)| *size == device_bytes);
         let found = found.map(|(_, record)| *record);
         let record = found.unwrap_or_else(|| {
-            let parts = [node, volume.0 as u64, state.incarnations].map(u64::to_be_bytes);
+            let parts = [node, volume.0 as u64, state.backing.incarnations].map(u64::to_be_bytes);
             let hash = Sha256::new().chain_update(self.settings.seed).chain_update(parts.as_flattened()).finalize();
             let id = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes")).max(1);
             DiskRecord { own: DiskVersion { id, counter: 0 }, ..DiskRecord::default() }
@@ -112,7 +112,7 @@ impl Resource {
         let state = &mut self.volumes[volume];
         if let Some(version) = state.usable_disk().map(|disk| disk.writer.record_changed()) {
             state.record.version = version;
-            self.stirred = true;
+            self.out.needs_another_pass = true;
         }
     }
 
@@ -145,7 +145,7 @@ impl Resource {
 
     fn send_record_message(&mut self, volume: VolumeIndex, peer: PeerIndex, is_update: bool) {
         let Some(message) = self.record_message(volume, peer).filter(|_| self.has_extension(peer)) else { return };
-        self.peers[peer].volumes[volume].records.sent = Some(message);
+        self.peers[peer].volumes[volume].handshake.records.sent = Some(message);
         self.send_extension(volume, peer, &Extension::Record(RecordMessage { is_update, ..message }));
     }
 
@@ -155,7 +155,7 @@ impl Resource {
         peer: PeerIndex,
         theirs: RecordMessage,
     ) {
-        self.peers[peer].volumes[volume].records.received = Some(theirs);
+        self.peers[peer].volumes[volume].handshake.records.received = Some(theirs);
         let view = self.view(volume, peer);
         if view.disk <= DiskState::Negotiating {
             return;
@@ -176,14 +176,14 @@ impl Resource {
     }
 
     fn are_both_in_sync_set(&self, peer: PeerIndex) -> bool {
-        self.expected.get(peer.0).is_some_and(|expected| expected.precedence == Precedence::NextHolder)
+        self.lease.expected.get(peer.0).is_some_and(|expected| expected.precedence == Precedence::NextHolder)
     }
 
     /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
     /// not promote it until this has happened.
     pub(in crate::replica) fn note_records_compared(&mut self, peer: PeerIndex) {
         if self.are_both_in_sync_set(peer) && self.volumes.iter().all(|volume| !volume.record.is_stale) {
-            self.is_counted.get_or_insert(true);
+            self.lease.is_in_sync_set.get_or_insert(true);
         }
     }
 
@@ -202,7 +202,7 @@ impl Resource {
             is_inconsistent: disk == DiskState::Inconsistent || disk == DiskState::Negotiating && tuple.inconsistent,
             is_serving: role == Role::Primary && disk != DiskState::Negotiating,
         };
-        let records = &mut self.peers[peer].volumes[volume].records;
+        let records = &mut self.peers[peer].volumes[volume].handshake.records;
         let finding = records.sent.zip(records.received).and_then(|(sent, received)| {
             let own = party(sent, own, self.role, self.volumes[volume].disk_state);
             stale_disk::judge(&own, &party(received, theirs, peer_role, peer_disk), verdict.strategy)
@@ -232,13 +232,13 @@ impl Resource {
 
     /// The handshake has accepted the peer's disk: the bitmap refers to that disk from here on.
     pub(in crate::replica) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
-        let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].records;
+        let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].handshake.records;
         let Some(theirs) = received else {
             // DRBD or an older shimai: its disk cannot be recognized later.
             return self.forget_peer_disk(volume);
         };
         let state = &mut self.volumes[volume].record;
-        (state.needs_raise, state.next_raise) = (true, self.now);
+        (state.needs_raise, state.next_raise) = (true, self.out.now);
         let is_other = match state.record.peer {
             // Two Inconsistent disks are compared again when one is declared good.
             Some(known) => known.id != theirs.disk && (outcome != Outcome::NoSync || theirs.is_consistent),
@@ -270,9 +270,11 @@ impl Resource {
             self.invalidate_stale_disk(volume, peer);
         }
         let RecordState { raised_in, needs_raise, next_raise, .. } = self.volumes[volume].record;
-        match (raised_in, &self.peers[peer].volumes[volume].records.received) {
+        match (raised_in, &self.peers[peer].volumes[volume].handshake.records.received) {
             (Some(version), _) => self.report_counter(volume, peer, version),
-            (None, Some(theirs)) if needs_raise && next_raise <= self.now => self.raise_counter(volume, peer, *theirs),
+            (None, Some(theirs)) if needs_raise && next_raise <= self.out.now => {
+                self.raise_counter(volume, peer, *theirs)
+            }
             (None, _) => {}
         }
     }
@@ -297,7 +299,7 @@ impl Resource {
         });
         let state = &mut self.volumes[volume].record;
         (state.raised_in, state.needs_raise, state.next_raise) =
-            (Some(state.version), false, self.now + RAISE_INTERVAL);
+            (Some(state.version), false, self.out.now + RAISE_INTERVAL);
     }
 
     fn report_counter(&mut self, volume: VolumeIndex, peer: PeerIndex, version: u64) {
@@ -314,7 +316,7 @@ impl Resource {
     /// So a stale disk whose handshake has ended without a resync makes itself Inconsistent.
     fn invalidate_stale_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let is_candidate = self.role == Role::Secondary && self.volumes[volume].disk_state > DiskState::Inconsistent;
-        if !is_candidate || !self.door.is_managed() {
+        if !is_candidate || !self.lease.gate.is_managed() {
             self.volumes[volume].record.is_stale = false;
         } else if self.peers[peer].link().is_none() && self.commands.promotion.is_none() {
             self.volumes[volume].record.is_stale = false;

@@ -40,7 +40,7 @@ impl Resource {
             aftr_isp: at.aftr_isp,
             susp: self.suspended,
             susp_nod: self.suspended_no_data,
-            susp_fen: self.door.is_frozen(),
+            susp_fen: self.lease.gate.is_frozen(),
         }
     }
 
@@ -50,10 +50,10 @@ impl Resource {
             allow_two_primaries: self.peers.indices().all(|peer| self.allows_two_primaries(peer)),
             openers: self.volumes[volume].openers,
             // No data can arrive after the tenure ends, and I/O waiting for it would keep this node Primary.
-            suspend_without_data: may_wait && !self.door.is_over(),
+            suspend_without_data: may_wait && !self.lease.gate.is_over(),
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
-            differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].sync_added),
+            differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].resync.sync_added),
             uses_last_disk: self.peers.indices().any(|peer| self.exchanges_last_disk(peer)),
         }
     }
@@ -113,7 +113,7 @@ impl Resource {
         }
         let at = &mut towards.volumes[volume];
         if old.conn == ConnectionState::WfSyncUuid && new.conn != ConnectionState::WfSyncUuid {
-            at.sync_added = false;
+            at.resync.sync_added = false;
         }
         at.pdsk = new.pdsk;
         at.user_isp = new.user_isp;
@@ -156,9 +156,9 @@ impl Resource {
         if new.disk == DiskState::UpToDate && (old.disk, old.role) != (new.disk, new.role) {
             // A resync has supplied the missing writes, or a role change lets new applications start from this disk's
             // data.
-            self.volumes[volume].left_behind = false;
+            self.volumes[volume].generations.disk_missed_writes = false;
         }
-        let went_ahead = &mut self.peers[peer].volumes[volume].went_ahead;
+        let went_ahead = &mut self.peers[peer].volumes[volume].handshake.went_ahead;
         let is_uncompared = new.conn == ConnectionState::Connected && new.disk < DiskState::Inconsistent;
         *went_ahead = new.conn == ConnectionState::Ahead || (*went_ahead && is_uncompared);
         self.notice_own_loss(old, new);
@@ -171,7 +171,7 @@ impl Resource {
         self.generation_after_change(volume, peer, old, new);
         let both_inconsistent = old.disk == DiskState::Inconsistent && old.pdsk == DiskState::Inconsistent;
         if both_inconsistent && new.disk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate {
-            self.peers[peer].volumes[volume].consider_resync = true;
+            self.peers[peer].volumes[volume].handshake.consider_resync = true;
         }
         self.tell_state(volume, peer, old, new);
         if is_verify(old.conn) && old.conn != new.conn {
@@ -179,7 +179,7 @@ impl Resource {
         }
         let aborted = old.conn > ConnectionState::Connected && new.conn == ConnectionState::Connected;
         if aborted && (new.disk <= DiskState::Failed || new.pdsk <= DiskState::Failed) {
-            self.peers[peer].volumes[volume].gave_up_resync = true;
+            self.peers[peer].volumes[volume].resync.was_aborted = true;
             self.give_up_resync(volume, peer);
         }
         if old.conn == ConnectionState::WfBitMapT && new.conn == ConnectionState::Connected {
@@ -211,10 +211,10 @@ impl Resource {
 
     /// Resumes I/O that was suspended for lack of data, once all data is reachable again.
     fn thaw_with_data(&mut self) {
-        if !(self.suspended_no_data || self.rejoin.is_some()) || !self.reaches_all_data() {
+        if !(self.suspended_no_data || self.connection.rejoin.is_some()) || !self.reaches_all_data() {
             return;
         }
-        self.rejoin = None;
+        self.connection.rejoin = None;
         if std::mem::take(&mut self.suspended_no_data) {
             self.log(LogLevel::Info, "UpToDate data is reachable again: I/O resumes");
             self.volumes.indices().for_each(|volume| self.release_frozen(volume));

@@ -62,7 +62,8 @@ impl Resource {
     /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
     /// UpToDate.
     pub(in crate::replica) fn needs_fence(&self, volume: VolumeIndex) -> bool {
-        let awaits_record = self.door.is_managed() && self.role == Role::Secondary && self.is_counted.is_none();
+        let awaits_record =
+            self.lease.gate.is_managed() && self.role == Role::Secondary && self.lease.is_in_sync_set.is_none();
         awaits_record
             || self
                 .peers
@@ -80,7 +81,7 @@ impl Resource {
     /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
     pub(in crate::replica) fn recall_parting(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
-            self.peers[peer].volumes[volume].parting = self.parting(volume, peer);
+            self.peers[peer].volumes[volume].handshake.last_shutdown = self.parting(volume, peer);
         }
     }
 
@@ -112,8 +113,8 @@ impl Resource {
 
     /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
     pub(in crate::replica) fn freeze_for_fencing(&mut self, peer: PeerIndex) {
-        if !self.door.is_frozen() {
-            self.door.freeze(true);
+        if !self.lease.gate.is_frozen() {
+            self.lease.gate.freeze(true);
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
         }
@@ -129,11 +130,11 @@ impl Resource {
 
     /// Runs `fence-peer` unless it is already running. Under a cluster manager, reports the lost replica instead.
     pub(in crate::replica) fn begin_fence(&mut self, peer: PeerIndex) {
-        let is_asked = self.door.is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
-        if self.peers[peer].fence.is_some() || !is_asked {
+        let is_asked = self.lease.gate.is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
+        if self.peers[peer].changes.fence.is_some() || !is_asked {
             return;
         }
-        if self.door.is_managed() {
+        if self.lease.gate.is_managed() {
             if !self.tell_loss(peer) {
                 self.on_struck_off(peer);
             }
@@ -143,22 +144,22 @@ impl Resource {
             self.log(LogLevel::Warn, "Not fencing peer, I'm not even Consistent myself.");
             return self.thaw("this node has no usable data to continue with");
         }
-        self.peers[peer].fence = self.run_handler(Handler::FencePeer, None, Some(peer));
-        if self.peers[peer].fence.is_none() {
+        self.peers[peer].changes.fence = self.run_handler(Handler::FencePeer, None, Some(peer));
+        if self.peers[peer].changes.fence.is_none() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Error, format!("{name} cannot be fenced: no fence-peer handler is configured"));
-            self.peers[peer].fence_words = Some("no fence-peer handler is configured".into());
+            self.peers[peer].changes.fence_result = Some("no fence-peer handler is configured".into());
         }
     }
 
     /// Applies the result of `fence-peer`. Called only if the peer has not reconnected since the handler started.
     pub(in crate::replica) fn on_fence_ended(&mut self, peer: PeerIndex, exit: Option<u8>) {
         self.end_silent_handshake(peer);
-        self.peers[peer].fence = None;
-        self.stirred = true;
+        self.peers[peer].changes.fence = None;
+        self.out.needs_another_pass = true;
         let is_good = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
         let ended = exit_words(exit);
-        self.peers[peer].fence_words = Some(format!("the fence-peer handler {ended}"));
+        self.peers[peer].changes.fence_result = Some(format!("the fence-peer handler {ended}"));
         let Some((verdict, words)) = judge(exit, is_good) else {
             return self.log(LogLevel::Error, format!("fence-peer helper broken: it {ended}"));
         };
@@ -172,8 +173,8 @@ impl Resource {
     /// Handles the removal of the peer from the in-sync set: its disk is Outdated while it is disconnected.
     pub(in crate::replica) fn on_struck_off(&mut self, peer: PeerIndex) {
         self.stop_keeping(peer);
-        let was_told = std::mem::take(&mut self.peers[peer].loss_told);
-        self.stirred = true;
+        let was_told = std::mem::take(&mut self.peers[peer].lease.loss_reported);
+        self.out.needs_another_pass = true;
         if was_told && self.volumes.indices().any(|volume| self.begins_without_handshake(volume, peer)) {
             // The peer was only about to join the in-sync set, so the cluster log did not advance, which would have
             // ended the connection.
@@ -221,10 +222,10 @@ impl Resource {
 
     /// Thaws I/O once the peer is known to be fenced or back. Called after each event.
     pub(in crate::replica) fn settle_fencing(&mut self) {
-        if !self.door.is_frozen() || self.awaits_manager() {
+        if !self.lease.gate.is_frozen() || self.awaits_manager() {
             return;
         }
-        if self.door.is_managed() {
+        if self.lease.gate.is_managed() {
             return self.thaw("every in-sync copy has all acknowledged writes");
         }
         let pairs = || self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |volume| (volume, peer)));
@@ -243,22 +244,22 @@ impl Resource {
     /// True if the peer is connected again and either lacks nothing, or its own superblock shows that it lacks data.
     fn is_followed_again(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let (view, at) = (self.view(volume, peer), &self.peers[peer].volumes[volume]);
-        let is_settled = view.conn == ConnectionState::Connected || !at.target_may_be_done;
-        view.conn >= ConnectionState::Connected && (is_settled || !at.generation_due)
+        let is_settled = view.conn == ConnectionState::Connected || !at.handshake.target_may_be_done;
+        view.conn >= ConnectionState::Connected && (is_settled || !at.handshake.generation_due)
     }
 
     /// Ends a fencing freeze. Volumes that continue without the peer first start a new generation, and their replies
     /// wait until it is durable.
     pub(in crate::replica) fn thaw(&mut self, why: &str) {
-        if !self.door.is_frozen() {
+        if !self.lease.gate.is_frozen() {
             return;
         }
         self.peers.indices().for_each(|peer| self.stop_keeping(peer));
-        self.door.freeze(false);
+        self.lease.gate.freeze(false);
         self.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
         for peer in self.peers.indices() {
             for volume in self.volumes.indices() {
-                let is_due = std::mem::take(&mut self.peers[peer].volumes[volume].generation_due);
+                let is_due = std::mem::take(&mut self.peers[peer].volumes[volume].handshake.generation_due);
                 let view = self.view(volume, peer);
                 let is_followed = view.conn >= ConnectionState::Connected && has_contents(view.pdsk);
                 if is_due && !is_followed && view.disk == DiskState::UpToDate {
@@ -267,7 +268,7 @@ impl Resource {
             }
         }
         self.volumes.indices().for_each(|volume| self.release_frozen(volume));
-        self.stirred = true;
+        self.out.needs_another_pass = true;
     }
 
     /// Thaws a frozen Primary that is being demoted. A volume without out-of-sync blocks needs no new generation.
@@ -275,7 +276,7 @@ impl Resource {
         for peer in self.peers.indices() {
             for volume in self.volumes.indices() {
                 let has_written = self.bits_left(volume, peer) > 0;
-                self.peers[peer].volumes[volume].generation_due &= has_written;
+                self.peers[peer].volumes[volume].handshake.generation_due &= has_written;
             }
         }
         self.thaw("this node is being demoted");

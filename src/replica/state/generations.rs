@@ -84,7 +84,7 @@ impl Resource {
         }
         self.record_state_change(volume, peer, old, new);
         if old.conn != new.conn {
-            self.peers[peer].volumes[volume].exchange_progress = self.now;
+            self.peers[peer].volumes[volume].resync.exchange_progress = self.out.now;
         }
         if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
         {
@@ -92,14 +92,16 @@ impl Resource {
         }
         if new.conn >= ConnectionState::Connected && new.pdsk <= DiskState::Failed {
             // A peer without a disk starts no generation, so stop waiting.
-            let now = self.now;
-            self.volumes[volume].unnamed_until.iter_mut().for_each(|until| *until = now);
+            let now = self.out.now;
+            self.volumes[volume].generations.peer_uuid_deadline.iter_mut().for_each(|until| *until = now);
         }
         let gone = new.conn < ConnectionState::Connected || new.pdsk <= DiskState::Failed;
         let current = |this: &Self| this.superblock(volume.0).map(|superblock| superblock.generations.current);
         let before = current(self);
         if old.conn >= ConnectionState::Connected && old.pdsk > DiskState::Failed && gone {
-            if old.conn == ConnectionState::StartingSyncS || self.peers[peer].volumes[volume].unheard_equal_start {
+            if old.conn == ConnectionState::StartingSyncS
+                || self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed
+            {
                 self.insist_on_bits(volume, peer);
             }
             self.take_back_unheard_start(volume, peer);
@@ -107,19 +109,19 @@ impl Resource {
         let was_linked = old.conn >= ConnectionState::Connected;
         if was_linked != (new.conn >= ConnectionState::Connected) {
             let may_be_read = was_linked && old.peer == Role::Primary && old.pdsk <= DiskState::Inconsistent;
-            self.peers[peer].volumes[volume].may_be_read_there = may_be_read;
+            self.peers[peer].volumes[volume].handshake.peer_may_have_read = may_be_read;
             // How this node last went down matters only until it reconnects.
-            self.peers[peer].volumes[volume].parting = Parting::Ordinary;
+            self.peers[peer].volumes[volume].handshake.last_shutdown = Parting::Ordinary;
         }
         // A second generation right away would only push the target's out of the history.
         if lost_a_target(old, new) && current(self) == before && !Mutant::KeepGenerationAfterTargetLoss.active() {
             // The target may have finished unnoticed, regardless of the local bits, which may have been set since. It
             // may then share the current generation, so this node must not write alone under it.
-            self.peers[peer].volumes[volume].target_may_be_done = true;
+            self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
             if new.role == Role::Primary {
                 match self.on_replica_lost(peer) {
                     OnLoss::GoOn => self.begin_generation_after_sync(volume, peer),
-                    OnLoss::Wait => self.peers[peer].volumes[volume].generation_due = true,
+                    OnLoss::Wait => self.peers[peer].volumes[volume].handshake.generation_due = true,
                 }
             }
         }
@@ -142,7 +144,7 @@ impl Resource {
             OnLoss::GoOn => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
                 let is_due = self.needs_generation(volume, peer);
-                self.peers[peer].volumes[volume].generation_due |= is_due;
+                self.peers[peer].volumes[volume].handshake.generation_due |= is_due;
             }
         }
     }
@@ -163,7 +165,9 @@ impl Resource {
         use ConnectionState as C;
         let conn = self.view(volume, peer).conn;
         let is_source = matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS);
-        is_source && (self.needs_generation(volume, peer) || self.peers[peer].volumes[volume].unheard_equal_start)
+        is_source
+            && (self.needs_generation(volume, peer)
+                || self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed)
     }
 
     /// True if the peer may hold the current generation as good data, so that writing alone needs a new one.
@@ -171,16 +175,19 @@ impl Resource {
         let index = self.generation_index(volume, peer);
         let disk = self.volumes[volume].disk.as_ref();
         let counts = disk.is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
-        self.peers[peer].volumes[volume].target_may_be_done || !counts
+        self.peers[peer].volumes[volume].handshake.target_may_be_done || !counts
     }
 
     /// Starts the generations deferred by a freeze, for a peer that ignores the bitmap between equal generations.
     /// Returns true if any started: the connection must then end, so that the next handshake reports them.
     pub(in crate::replica) fn begin_due_generations(&mut self, peer: PeerIndex) -> bool {
-        let due: Vec<VolumeIndex> =
-            self.volumes.indices().filter(|volume| self.peers[peer].volumes[*volume].generation_due).collect();
+        let due: Vec<VolumeIndex> = self
+            .volumes
+            .indices()
+            .filter(|volume| self.peers[peer].volumes[*volume].handshake.generation_due)
+            .collect();
         for volume in &due {
-            self.peers[peer].volumes[*volume].generation_due = false;
+            self.peers[peer].volumes[*volume].handshake.generation_due = false;
             self.begin_generation_alone(*volume, peer);
         }
         !due.is_empty()
@@ -212,17 +219,17 @@ impl Resource {
         let generations = &disk.superblock.generations;
         if let Some(theirs) = theirs.filter(|it| !it.bitmap.is_none() && it.bitmap.same_as(generations.current)) {
             // The peer agreed to the detach and sent its new generation before this node read the agreement.
-            state.exposed = theirs.current;
+            state.generations.exposed = theirs.current;
             return;
         }
-        let pending = state.reply_gate.is_some_and(|version| !disk.writer.is_durable(version));
+        let pending = state.requests.reply_gate.is_some_and(|version| !disk.writer.is_durable(version));
         let parent = generations.bitmap[index];
         let is_unnamed = pending && !parent.is_none();
-        state.exposed = if is_unnamed { parent } else { generations.current };
+        state.generations.exposed = if is_unnamed { parent } else { generations.current };
         // The peer's disk will pass for the data that applications saw, although it lacks its unconfirmed writes.
         let at = &self.peers[peer];
         let lacks = disk.bitmap.count(disk.slot(at.settings.node_id.index())) > 0 && at.link().is_none();
-        if lacks && self.role == Role::Primary && (is_unnamed || at.volumes[volume].generation_due) {
+        if lacks && self.role == Role::Primary && (is_unnamed || at.volumes[volume].handshake.generation_due) {
             self.note_missing(volume);
         }
     }
@@ -230,12 +237,12 @@ impl Resource {
     /// Sets the exposed generation after losing a disk that was not UpToDate and may not have recorded that. Uses the
     /// peer's last generation, unless this node is disconnected and has started a successor of it.
     fn expose_other_than_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let theirs = self.peers[peer].volumes[volume].known_generation().unwrap_or_default();
+        let theirs = self.peers[peer].volumes[volume].handshake.known_generation().unwrap_or_default();
         let is_away = self.peer_tuple(volume, peer).is_none();
         let own = self.own_tuple(volume, peer).filter(|own| is_away && !own.bitmap.is_none());
         let state = &mut self.volumes[volume];
-        state.exposed = own.filter(|own| own.bitmap.same_as(theirs)).map_or(theirs, |own| own.current);
-        state.left_behind |= self.role == Role::Primary;
+        state.generations.exposed = own.filter(|own| own.bitmap.same_as(theirs)).map_or(theirs, |own| own.current);
+        state.generations.disk_missed_writes |= self.role == Role::Primary;
     }
 
     /// Holds back replies after a Primary loses its disk, until the peer has a new generation. New writes reach only
@@ -249,28 +256,28 @@ impl Resource {
         let says_good =
             old == DiskState::UpToDate || (view.conn == ConnectionState::Connected && self.is_gated(volume));
         if self.role == Role::Primary && says_good && is_served && begins_one {
-            self.volumes[volume].unnamed_until = Some(self.now + NAMING_PATIENCE);
+            self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + NAMING_PATIENCE);
         }
     }
 
     /// Like `wait_for_name`, for a resync source that lost its disk and whose target turns out to have finished.
     fn wait_for_name_of_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let exposed = self.volumes[volume].exposed;
+        let exposed = self.volumes[volume].generations.exposed;
         let has_named = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
         if self.role == Role::Primary && !self.peer_tuple(volume, peer).is_some_and(has_named) {
-            self.volumes[volume].unnamed_until = Some(self.now + NAMING_PATIENCE);
+            self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + NAMING_PATIENCE);
         }
     }
 
     /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
     pub(in crate::replica) fn stop_waiting_for_name(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].unnamed_until.take().is_some() {
+        if self.volumes[volume].generations.peer_uuid_deadline.take().is_some() {
             self.release_frozen(volume);
         }
     }
 
     pub(in crate::replica) fn on_naming_timer(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].unnamed_until.is_some_and(|until| until <= self.now) {
+        if self.volumes[volume].generations.peer_uuid_deadline.is_some_and(|until| until <= self.out.now) {
             let number = self.volumes[volume].settings.number;
             self.log(LogLevel::Warn, format!("volume {number}: the peer did not start a new generation for its disk"));
             self.stop_waiting_for_name(volume);
@@ -291,7 +298,7 @@ impl Resource {
     /// UUID. The target may still hold the current generation as good. The UUID moves to the history, and the ordinary
     /// rules apply again.
     pub(in crate::replica) fn take_back_unheard_start(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if !std::mem::take(&mut self.peers[peer].volumes[volume].unheard_equal_start) {
+        if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed) {
             return;
         }
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
@@ -302,7 +309,7 @@ impl Resource {
         if self.role == Role::Primary {
             match self.on_replica_lost(peer) {
                 OnLoss::GoOn => self.begin_generation_alone(volume, peer),
-                OnLoss::Wait => self.peers[peer].volumes[volume].generation_due = true,
+                OnLoss::Wait => self.peers[peer].volumes[volume].handshake.generation_due = true,
             }
         }
     }
@@ -310,8 +317,8 @@ impl Resource {
     /// Starts a new generation before continuing without the peer: always if the cluster manager has supplied one,
     /// otherwise if the peer may have the current one.
     pub(in crate::replica) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if self.volumes[volume].given_generation.is_some() {
-            self.peers[peer].volumes[volume].target_may_be_done = false;
+        if self.volumes[volume].generations.next_uuid.is_some() {
+            self.peers[peer].volumes[volume].handshake.target_may_be_done = false;
             return self.begin_generation(volume, peer);
         }
         self.begin_generation_after_sync(volume, peer);
@@ -321,7 +328,7 @@ impl Resource {
     /// Starts a new generation if a lost resync target may have finished, even though the bitmap UUID is set. The
     /// resync UUID stays as the bitmap's base, and the generation that the target may have is remembered.
     pub(in crate::replica) fn begin_generation_after_sync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if std::mem::take(&mut self.peers[peer].volumes[volume].target_may_be_done) {
+        if std::mem::take(&mut self.peers[peer].volumes[volume].handshake.target_may_be_done) {
             self.begin_generation(volume, peer);
         }
     }
@@ -334,8 +341,8 @@ impl Resource {
     /// unaware of those writes.
     pub(in crate::replica) fn part_from_target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let is_source = self.view(volume, peer).conn == ConnectionState::WfBitMapS;
-        if is_source && self.role == Role::Primary && self.peers[peer].volumes[volume].target_may_be_done {
-            self.peers[peer].volumes[volume].generation_due = false;
+        if is_source && self.role == Role::Primary && self.peers[peer].volumes[volume].handshake.target_may_be_done {
+            self.peers[peer].volumes[volume].handshake.generation_due = false;
             self.begin_generation_after_sync(volume, peer);
         }
         is_source && self.is_gated(volume)
@@ -345,7 +352,7 @@ impl Resource {
     /// flight.
     pub(in crate::replica) fn is_yet_to_part(&self, volume: VolumeIndex) -> bool {
         let waits = |peer: PeerIndex| {
-            self.peers[peer].volumes[volume].target_may_be_done
+            self.peers[peer].volumes[volume].handshake.target_may_be_done
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapS
         };
         self.role == Role::Primary && self.peers.indices().any(waits)
@@ -374,7 +381,7 @@ impl Resource {
     /// Starts a new generation. Replies wait until it is durable.
     pub(in crate::replica) fn begin_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let given = self.volumes[volume].given_generation.take().or_else(|| self.interim_generation(volume));
+        let given = self.volumes[volume].generations.next_uuid.take().or_else(|| self.interim_generation(volume));
         let mut random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
         let primary = self.role == Role::Primary;
         let view = self.view(volume, peer);
@@ -387,18 +394,20 @@ impl Resource {
         generation::new_current(&mut disk.superblock.generations, index, random, primary, rules);
         // No target can hold the new generation as good without knowing of its resync.
         let at = &mut self.peers[peer].volumes[volume];
-        (at.unheard_equal_start, at.may_be_read_there) = (false, false);
+        (at.handshake.equal_start_unconfirmed, at.handshake.peer_may_have_read) = (false, false);
         self.publish_generation(volume, None);
     }
 
     /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
     /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
     pub(in crate::replica) fn part_from_reader(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if !std::mem::take(&mut self.peers[peer].volumes[volume].may_be_read_there) && !self.has_continuation(volume) {
+        if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.peer_may_have_read)
+            && !self.has_continuation(volume)
+        {
             return;
         }
-        if self.door.is_managed() || self.needs_generation(volume, peer) {
-            self.peers[peer].volumes[volume].target_may_be_done = true;
+        if self.lease.gate.is_managed() || self.needs_generation(volume, peer) {
+            self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
             return;
         }
         let began = self.generation_began(volume.0);
@@ -412,11 +421,11 @@ impl Resource {
     fn publish_generation(&mut self, volume: VolumeIndex, began: Option<u64>) {
         let Some(current) = self.superblock(volume.0).map(|superblock| superblock.generations.current) else { return };
         let version = self.superblock_changed(volume);
-        self.volumes[volume].reply_gate = version;
+        self.volumes[volume].requests.reply_gate = version;
         self.volumes[volume].after_superblock(Then::TellPeers);
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
-        self.actions.push(crate::replica::action::Action::NoteGeneration {
+        self.out.actions.push(crate::replica::action::Action::NoteGeneration {
             volume: volume.0,
             generation: current,
             began,
@@ -439,11 +448,11 @@ impl Resource {
         let mut tuple = generation::tuple_of(&disk.superblock.generations, disk.peer_index(node));
         tuple.changed_blocks = disk.bitmap.count(disk.slot(node));
         // While frozen, no generation was started, but the bitmap still records what the peer may lack.
-        let is_marked = self.peers[peer].volumes[volume].generation_due && self.peers[peer].kept.is_none();
+        let is_marked = self.peers[peer].volumes[volume].handshake.generation_due && self.peers[peer].kept.is_none();
         tuple.crashed_primary = disk.crashed_primary || is_marked;
-        tuple.discard_my_data = self.peers[peer].discard_my_data || self.yields_to_record(peer, &tuple);
+        tuple.discard_my_data = self.peers[peer].split_brain.discard_my_data || self.yields_to_record(peer, &tuple);
         tuple.inconsistent = self.volumes[volume].disk_state == DiskState::Negotiating
-            && self.volumes[volume].remembered == DiskState::Inconsistent
+            && self.volumes[volume].backing.metadata_disk_state == DiskState::Inconsistent
             || self.volumes[volume].disk_state == DiskState::Inconsistent;
         Some(tuple)
     }
@@ -455,7 +464,7 @@ impl Resource {
 
     pub(in crate::replica) fn send_uuids_with(&mut self, volume: VolumeIndex, peer: PeerIndex, extra: UuidFlags) {
         let Some(tuple) = self.own_tuple(volume, peer) else { return };
-        self.peers[peer].volumes[volume].told_blocks = Some(tuple.changed_blocks);
+        self.peers[peer].volumes[volume].handshake.sent_changed_blocks = Some(tuple.changed_blocks);
         self.send_record_for_comparison(volume, peer);
         let mut flags = extra;
         for (on, flag) in [
@@ -477,7 +486,7 @@ impl Resource {
 
     /// The peer's generation UUIDs and flags from its last P_UUIDS.
     pub(in crate::replica) fn peer_tuple(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Tuple> {
-        let uuids = self.peers[peer].volumes[volume].uuids.as_ref()?;
+        let uuids = self.peers[peer].volumes[volume].handshake.uuids.as_ref()?;
         Some(Tuple {
             current: uuids.current,
             bitmap: uuids.bitmap,
@@ -493,7 +502,7 @@ impl Resource {
     /// Sets the cached copy of the peer's generations to the local ones, after a resync has made them equal.
     pub(in crate::replica) fn equate_generations(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(own) = self.own_tuple(volume, peer) else { return };
-        if let Some(uuids) = self.peers[peer].volumes[volume].uuids.as_mut() {
+        if let Some(uuids) = self.peers[peer].volumes[volume].handshake.uuids.as_mut() {
             uuids.current = own.current;
             uuids.bitmap = own.bitmap;
             uuids.history = own.history;
@@ -508,26 +517,28 @@ impl Resource {
         self.record_peer_disk(volume, peer, &uuids);
         if self.continues_exposed_data(volume, peer, current) {
             // Only this node's writes have changed that disk, so the writes that await retransmission are still valid.
-            self.peers[peer].volumes[volume].last_generation = Some(current);
-            self.volumes[volume].exposed = current;
+            self.peers[peer].volumes[volume].handshake.last_generation = Some(current);
+            self.volumes[volume].generations.exposed = current;
             self.stop_waiting_for_name(volume);
         }
-        let has_gone_on = self.has_gone_on_from(self.volumes[volume].exposed, &uuids);
-        if self.peers[peer].volumes[volume].wrote_too && !uuids.flags.contains(UuidFlags::CRASHED_PRIMARY) {
+        let has_gone_on = self.has_gone_on_from(self.volumes[volume].generations.exposed, &uuids);
+        if self.peers[peer].volumes[volume].requests.peer_was_primary
+            && !uuids.flags.contains(UuidFlags::CRASHED_PRIMARY)
+        {
             self.forget_owed(volume);
         }
-        self.peers[peer].volumes[volume].uuids = Some(uuids);
-        self.peers[peer].volumes[volume].divergence = None;
+        self.peers[peer].volumes[volume].handshake.uuids = Some(uuids);
+        self.peers[peer].volumes[volume].split_brain.divergence = None;
         let view = self.view(volume, peer);
         if view.disk < DiskState::Inconsistent && self.role == Role::Primary {
-            let exposed = self.volumes[volume].exposed;
+            let exposed = self.volumes[volume].generations.exposed;
             if !exposed.is_none() && !exposed.same_as(current) && !has_gone_on && view.conn < ConnectionState::Connected
             {
                 let sentence = format!("Can only connect to data with current UUID={exposed}");
                 return self.refuse_as_we_are(peer, &sentence);
             }
         }
-        let before = self.peers[peer].volumes[volume].last_generation.replace(current);
+        let before = self.peers[peer].volumes[volume].handshake.last_generation.replace(current);
         if before.is_some_and(|before| !before.same_as(current)) && view.conn < ConnectionState::Connected {
             // The peer may have been Primary meanwhile, so writes awaiting retransmission may be older than its data.
             self.give_up_owed(volume);
@@ -537,7 +548,7 @@ impl Resource {
             && (is_inconsistent || (view.disk, view.pdsk) == (DiskState::Negotiating, DiskState::Inconsistent));
         if view.disk < DiskState::Inconsistent && !is_unread && !self.is_old_to_us(volume, peer) {
             // Without a local disk, applications see the peer's generation.
-            let before = std::mem::replace(&mut self.volumes[volume].exposed, current);
+            let before = std::mem::replace(&mut self.volumes[volume].generations.exposed, current);
             if !before.same_as(current) {
                 self.stop_waiting_for_name(volume);
             }
@@ -555,13 +566,13 @@ impl Resource {
         // A Consistent peer disk is one that this node went Ahead of. Its earlier packets may still arrive.
         let comes =
             view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
-        (comes || self.peers[peer].volumes[volume].went_ahead) && self.is_other_than_exposed(volume, peer)
+        (comes || self.peers[peer].volumes[volume].handshake.went_ahead) && self.is_other_than_exposed(volume, peer)
     }
 
     /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
     pub(in crate::replica) fn is_other_than_exposed(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let exposed = self.volumes[volume].exposed;
-        let current = self.peers[peer].volumes[volume].known_generation();
+        let exposed = self.volumes[volume].generations.exposed;
+        let current = self.peers[peer].volumes[volume].handshake.known_generation();
         let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));
         self.role == Role::Primary && self.volumes[volume].disk_state < DiskState::Inconsistent && is_other
     }

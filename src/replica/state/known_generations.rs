@@ -67,7 +67,7 @@ impl Resource {
     #[must_use]
     pub fn known_generations(&self, volume: usize) -> KnownGenerations {
         let volume = VolumeIndex(volume);
-        let records = &self.volumes[volume].records;
+        let records = &self.volumes[volume].generations.last_disks;
         KnownGenerations { own: records.own.tuple(), peer: records.peer }
     }
 
@@ -75,7 +75,7 @@ impl Resource {
     pub fn restore_known_generations(&mut self, volume: usize, known: KnownGenerations) {
         let volume = VolumeIndex(volume);
         if self.tracks_last_disks() {
-            let records = &mut self.volumes[volume].records;
+            let records = &mut self.volumes[volume].generations.last_disks;
             records.own = known.own.map_or(LastDisk::Unknown, LastDisk::Recorded);
             records.peer = known.peer;
         }

@@ -17,6 +17,7 @@ pub(super) mod peer_request;
 pub(super) mod promotion;
 pub(super) mod stale;
 pub(super) mod stale_disk;
+pub(super) mod tracking;
 
 use super::settings::Fencing;
 use crate::control::refusal::StateRefusal;

@@ -74,13 +74,13 @@ fn change(mask: StateWord, value: StateWord) -> StateChange {
 impl Resource {
     /// Sends a state change request. Refuses the command if another request is outstanding.
     fn ask_peer(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange, agreement: Agreement) {
-        if self.peers[peer].request.is_some() || self.peers[peer].request_overtaken {
+        if self.peers[peer].changes.request.is_some() || self.peers[peer].changes.request_overtaken {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "another state change is being negotiated; try again");
             return self.on_refused(agreement, refusal);
         }
         let whole = matches!(agreement, Agreement::Disconnect(..)) && self.version(peer) >= 100;
-        self.peers[peer].request = Some(PeerRequest { volume, agreement });
+        self.peers[peer].changes.request = Some(PeerRequest { volume, agreement });
         if whole {
             self.send_connection(peer, Stream::Data, &Packet::ConnectionStateChangeRequest(change));
         } else {
@@ -137,10 +137,10 @@ impl Resource {
     /// Treats the start of the peer's resync as agreement to a pending `invalidate`, whose reply is still on the other
     /// stream.
     pub(in crate::replica) fn overtake_answer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let request = self.peers[peer].request.as_ref();
+        let request = self.peers[peer].changes.request.as_ref();
         if request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::Invalidate(_))) {
             self.on_change_reply(peer, 1);
-            self.peers[peer].request_overtaken = true;
+            self.peers[peer].changes.request_overtaken = true;
         }
     }
 
@@ -151,16 +151,16 @@ impl Resource {
     }
 
     pub(in crate::replica) fn is_asked_to_give_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let request = self.peers[peer].request.as_ref();
+        let request = self.peers[peer].changes.request.as_ref();
         request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_)))
     }
 
     /// Handles the peer's reply to a state change request.
     pub(in crate::replica) fn on_change_reply(&mut self, peer: PeerIndex, code: i32) {
-        if std::mem::take(&mut self.peers[peer].request_overtaken) {
+        if std::mem::take(&mut self.peers[peer].changes.request_overtaken) {
             return;
         }
-        let Some(PeerRequest { volume, agreement }) = self.peers[peer].request.take() else { return };
+        let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
         if let Agreement::Disconnect(id, Leaving::Plain) = agreement
             && code == StateRefusal::PrimaryNop.number()
         {
@@ -185,7 +185,7 @@ impl Resource {
                     link.outdated = how == Leaving::OutdatesPeer;
                 }
                 self.end_link(peer, ConnectionState::Disconnecting);
-                self.peers[peer].reason = Some("disconnected by the operator".into());
+                self.peers[peer].attempts.reason = Some("disconnected by the operator".into());
                 if how == Leaving::OutdatesUs {
                     self.outdate_us();
                 }
@@ -250,8 +250,8 @@ impl Resource {
 
     /// Resolves the outstanding state change request after the connection is lost.
     pub(in crate::replica) fn give_up_peer_request(&mut self, peer: PeerIndex) {
-        self.peers[peer].request_overtaken = false;
-        let Some(PeerRequest { volume, agreement }) = self.peers[peer].request.take() else { return };
+        self.peers[peer].changes.request_overtaken = false;
+        let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
         match agreement {
             // Check the promotion again without the peer.
             Agreement::Promote(_) => self.restart_promotion(),
@@ -289,7 +289,8 @@ impl Resource {
     }
 
     fn agree(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) -> i32 {
-        let busy = self.peers[peer].request.is_some() && self.peers[peer].link().is_some_and(|link| link.resolve);
+        let busy =
+            self.peers[peer].changes.request.is_some() && self.peers[peer].link().is_some_and(|link| link.resolve);
         // A local P_STATE that crossed the peer's reply may have made it forget that it agreed to this node's
         // promotion.
         let is_contested = change.mask.role() == ROLE_MASK && self.volumes.indices().any(|it| self.is_being_forced(it));
@@ -335,7 +336,8 @@ impl Resource {
         self.volumes[volume].openers = openers;
         match changed {
             Ok(()) => {
-                self.peers[peer].volumes[volume].detach_agreed |= new.pdsk == DiskState::Failed && old.pdsk > new.pdsk;
+                self.peers[peer].volumes[volume].handshake.detach_agreed |=
+                    new.pdsk == DiskState::Failed && old.pdsk > new.pdsk;
                 1
             }
             Err(refusal) => {
@@ -352,7 +354,7 @@ impl Resource {
             // The rules have just allowed this state, so both disks exist.
             let _ = self.start_full_sync(volume, peer, conn);
         }
-        if conn == ConnectionState::VerifyT && self.peers[peer].volumes[volume].verify.is_none() {
+        if conn == ConnectionState::VerifyT && self.peers[peer].volumes[volume].verify.running.is_none() {
             self.become_verify_target(volume, peer);
         }
     }

@@ -273,7 +273,7 @@ impl Resource {
                 Refusal::state(code, sentence).next(next)
             }
             StateRefusal::PrimaryNop => {
-                let found = towards.fence_words.as_deref().unwrap_or("its state is unknown");
+                let found = towards.changes.fence_result.as_deref().unwrap_or("its state is unknown");
                 Refusal::state(code, format!("{}: {found}", code.text())).next(format!(
                     "up {resource}    (on {name}; if it is certainly not in use: shimai primary --force \
                          {resource})"
@@ -349,7 +349,7 @@ impl Resource {
         self.end_abandoned_promotion();
         let waits = self.commands.promotion.as_ref();
         let fenced = waits.is_some_and(Promotion::is_fencing)
-            && self.peers.iter().all(|peer| peer.fence.is_none())
+            && self.peers.iter().all(|peer| peer.changes.fence.is_none())
             && !self.awaits_manager();
         let drain = waits.is_some_and(|promotion| promotion.waiting_for_drain);
         let ping = waits.is_some_and(|promotion| promotion.waiting_for_ping)
@@ -460,14 +460,14 @@ impl Resource {
         }
         self.role = Role::Primary;
         self.tell_role_of_further_volumes();
-        self.peers.iter_mut().for_each(|peer| peer.discard_my_data = false);
+        self.peers.iter_mut().for_each(|peer| peer.split_brain.discard_my_data = false);
         // From now on, applications may write beyond the size that the shrink requested.
-        self.volumes.iter_mut().for_each(|volume| volume.unanswered_shrink = None);
+        self.volumes.iter_mut().for_each(|volume| volume.backing.unanswered_shrink = None);
         self.commands.promotion = Some(promotion);
         for volume in self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
             self.take_role_on_disk(volume);
         }
-        if self.door.is_frozen() {
+        if self.lease.gate.is_frozen() {
             // The peer was lost while the promotion was being prepared.
             self.peers.indices().for_each(|peer| self.fence_lost_peer(peer));
         }
@@ -482,7 +482,7 @@ impl Resource {
             let view = self.view(volume, peer);
             if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
                 self.part_from_reader(volume, peer);
-                if self.door.counts(peer) {
+                if self.lease.gate.counts(peer) {
                     // The peer may hold a newer grant by now, so the cluster log decides whether this node continues.
                     self.go_on_alone(volume, peer);
                 } else {
@@ -491,7 +491,7 @@ impl Resource {
             }
         }
         let version = self.superblock_changed(volume);
-        self.volumes[volume].promotion_gate = version;
+        self.volumes[volume].generations.promotion_gate = version;
         self.volumes[volume].after_superblock(Then::Promoted);
     }
 
@@ -503,17 +503,17 @@ impl Resource {
     fn role_is_pending(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let durable = |version| state.disk.as_ref().is_none_or(|disk| disk.writer.is_durable(version));
-        state.has_disk() && state.promotion_gate.is_some_and(|version| !durable(version))
+        state.has_disk() && state.generations.promotion_gate.is_some_and(|version| !durable(version))
     }
 
     pub(in crate::replica) fn promoted_on_disk(&mut self, volume: VolumeIndex) {
-        self.volumes[volume].promotion_gate = None;
+        self.volumes[volume].generations.promotion_gate = None;
         self.settle_blocked(volume);
     }
 
     /// Fails a forced promotion whose disk was lost while its generation was being written.
     pub(in crate::replica) fn promotion_lost_disk(&mut self, volume: VolumeIndex) {
-        self.volumes[volume].promotion_gate = None;
+        self.volumes[volume].generations.promotion_gate = None;
         let waits = self.commands.promotion.as_ref();
         if self.role == Role::Primary || !waits.is_some_and(|promotion| promotion.forced[volume]) {
             return;
@@ -549,7 +549,8 @@ impl Resource {
     /// Performs the pending demotion once no I/O is in flight. Called at the end of each event.
     pub(in crate::replica) fn settle_demotion(&mut self) {
         let is_stuck = self.has_lost_every_copy();
-        let has_a_successor = self.door.is_managed() && !self.door.is_over() && (is_stuck || !self.reaches_all_data());
+        let has_a_successor =
+            self.lease.gate.is_managed() && !self.lease.gate.is_over() && (is_stuck || !self.reaches_all_data());
         let left = self.commands.leaving_clients.filter(|_| has_a_successor);
         if let Some(id) = self.commands.demotion.take_if(|id| left == Some(*id)) {
             // Requests that wait for data can never complete here, and the successor has the data.
@@ -563,16 +564,16 @@ impl Resource {
             || self.awaits_manager()
             || self.volumes.indices().any(|volume| !self.is_quiet(volume))
             || self.peers.iter().any(|peer| peer.log.len() > 0)
-            || !self.writes.is_empty();
+            || !self.requests.writes.is_empty();
         if busy {
             self.peers.indices().for_each(|peer| self.close_epoch(peer));
             return;
         }
         self.commands.demotion = None;
-        let leaves_clients = self.door.is_over() || self.commands.leaving_clients == Some(id);
+        let leaves_clients = self.lease.gate.is_over() || self.commands.leaving_clients == Some(id);
         if let Some(refusal) = self.refuse_while_open().filter(|_| !leaves_clients) {
             // A client opened a volume meanwhile. A Primary's data is never discarded.
-            self.peers.iter_mut().for_each(|peer| peer.discard_my_data = false);
+            self.peers.iter_mut().for_each(|peer| peer.split_brain.discard_my_data = false);
             return self.answer(id, Err(refusal));
         }
         self.demote(id);
@@ -581,7 +582,7 @@ impl Resource {
     fn demote(&mut self, id: CommandId) {
         self.thaw_for_demotion();
         for volume in self.volumes.indices() {
-            if self.door.is_over() {
+            if self.lease.gate.is_over() {
                 // Writes that waited for the log or for each other have since reached only this disk.
                 self.mark_unanswered(volume);
             }
@@ -598,8 +599,8 @@ impl Resource {
         self.role = Role::Secondary;
         self.end_tenure();
         self.outdate_stale_disks();
-        self.rejoin = None;
-        self.volumes.iter_mut().for_each(|volume| volume.is_missing_writes = false);
+        self.connection.rejoin = None;
+        self.volumes.iter_mut().for_each(|volume| volume.requests.is_missing_writes = false);
         self.tell_role_of_further_volumes();
         self.log(LogLevel::Info, "this node is Secondary");
         let disks: Vec<VolumeIndex> =

@@ -92,7 +92,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn tracks_last_disks(&self) -> bool {
-        !self.door.is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
+        !self.lease.gate.is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
     }
 
     fn own_identifiers(&self, volume: VolumeIndex) -> Option<Tuple> {
@@ -106,7 +106,7 @@ impl Resource {
         let Some(found) = self.own_identifiers(volume) else { return };
         let is_consistent =
             self.superblock(volume.0).is_some_and(|superblock| superblock.flags.contains(DeviceFlags::CONSISTENT));
-        let records = &mut self.volumes[volume].records;
+        let records = &mut self.volumes[volume].generations.last_disks;
         let is_newer = records.peer.is_some_and(|peer| generation::is_older(&peer, &found));
         if is_consistent && (records.own != LastDisk::NothingNewer || is_newer) {
             records.own = LastDisk::Exact(found);
@@ -117,8 +117,10 @@ impl Resource {
     pub(in crate::replica) fn record_own_disk(&mut self, volume: VolumeIndex, state: DiskState) {
         let Some(own) = self.own_identifiers(volume).filter(|_| !self.is_gated(volume)) else { return };
         match state {
-            DiskState::Inconsistent => self.volumes[volume].records.own = LastDisk::NothingNewer,
-            state if state > DiskState::Inconsistent => self.volumes[volume].records.own = LastDisk::Exact(own),
+            DiskState::Inconsistent => self.volumes[volume].generations.last_disks.own = LastDisk::NothingNewer,
+            state if state > DiskState::Inconsistent => {
+                self.volumes[volume].generations.last_disks.own = LastDisk::Exact(own)
+            }
             _ => {}
         }
     }
@@ -132,7 +134,7 @@ impl Resource {
         new: View,
     ) {
         let uses_peer = new.conn >= ConnectionState::Connected && new.pdsk == DiskState::UpToDate;
-        let records = &mut self.volumes[volume].records;
+        let records = &mut self.volumes[volume].generations.last_disks;
         records.has_used_peer = new.role == Role::Primary && (records.has_used_peer || uses_peer);
         if old.disk >= DiskState::Inconsistent && new.disk <= DiskState::Failed {
             self.record_own_disk(volume, old.disk);
@@ -142,7 +144,7 @@ impl Resource {
 
     /// The peer has sent the generations of its attached disk.
     pub(in crate::replica) fn record_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
-        self.peers[peer].volumes[volume].detached_disk = LastDisk::Unknown;
+        self.peers[peer].volumes[volume].handshake.detached_disk = LastDisk::Unknown;
         let link = self.peers[peer].link();
         if link.and_then(|link| link.peer_protocol.as_ref()).is_some_and(|protocol| protocol.dry_run) {
             return;
@@ -151,7 +153,7 @@ impl Resource {
             && self.has_feature(peer, Features::WORDS)
             && !uuids.flags.contains(UuidFlags::INCONSISTENT);
         let peer_sends_records = self.exchanges_last_disk(peer);
-        let records = &mut self.volumes[volume].records;
+        let records = &mut self.volumes[volume].generations.last_disks;
         records.peer = counts.then(|| identifiers(uuids.current, uuids.bitmap, uuids.history));
         records.peer_sends_records = peer_sends_records;
     }
@@ -159,8 +161,8 @@ impl Resource {
     /// The peer has sent the record of its detached disk.
     pub(in crate::replica) fn on_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
         let record = decode(uuids);
-        self.peers[peer].volumes[volume].detached_disk = record;
-        let records = &mut self.volumes[volume].records;
+        self.peers[peer].volumes[volume].handshake.detached_disk = record;
+        let records = &mut self.volumes[volume].generations.last_disks;
         records.peer_sends_records = true;
         match record {
             LastDisk::Exact(_) | LastDisk::NothingNewer => records.peer = record.tuple(),
@@ -179,7 +181,7 @@ impl Resource {
     }
 
     fn own_record(&self, volume: VolumeIndex) -> LastDisk {
-        match self.volumes[volume].records.own {
+        match self.volumes[volume].generations.last_disks.own {
             LastDisk::Unknown if self.is_client(volume) => LastDisk::NothingNewer,
             record => record,
         }
@@ -193,7 +195,7 @@ impl Resource {
             word.conn() >= ConnectionState::Connected.number() && word.pdsk() <= DiskState::Failed.number();
         let is_current = word.disk() == DiskState::UpToDate.number() && view.pdsk == DiskState::UpToDate;
         if has_record && is_current && view.disk == DiskState::Diskless && self.exchanges_last_disk(peer) {
-            self.volumes[volume].records.own = LastDisk::NothingNewer;
+            self.volumes[volume].generations.last_disks.own = LastDisk::NothingNewer;
         }
     }
 }
@@ -202,7 +204,8 @@ impl Resource {
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
     pub(in crate::replica) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
-        let Some((own, peer)) = self.own_identifiers(volume).zip(self.volumes[volume].records.peer) else {
+        let Some((own, peer)) = self.own_identifiers(volume).zip(self.volumes[volume].generations.last_disks.peer)
+        else {
             return false;
         };
         // A continuation holds only this Primary's own writes, and `left_behind` says whether there are any.
@@ -230,7 +233,7 @@ impl Resource {
 
     /// Whether the peer's record proves that its detached disk has nothing that this node's disk lacks.
     pub(in crate::replica) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let record = self.peers[peer].volumes[volume].detached_disk;
+        let record = self.peers[peer].volumes[volume].handshake.detached_disk;
         let is_current = |own: Tuple| generation::freshness(&own, record) == Freshness::Current;
         matches!(record, LastDisk::Exact(_))
             && self.exchanges_last_disk(peer)
@@ -245,7 +248,7 @@ impl Resource {
     /// Whether a Primary may attach a disk that might lack writes, because the peer's disk is not UpToDate either and a handshake
     /// can find the newer one. Without this, each disk would wait for the other.
     pub(in crate::replica) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
-        let exposed = self.volumes[volume].exposed;
+        let exposed = self.volumes[volume].generations.exposed;
         self.is_connected_with_records(volume)
             && self
                 .sole_peer()
@@ -256,8 +259,11 @@ impl Resource {
     /// A Primary serves again from a disk that failed while the peer's seemed good. That disk may have lost unflushed writes.
     pub(in crate::replica) fn report_lost_cache(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
-        if self.role == Role::Primary && state.left_behind && state.writes_flushed < state.writes_cached {
-            state.writes_flushed = state.writes_cached;
+        if self.role == Role::Primary
+            && state.generations.disk_missed_writes
+            && state.requests.writes_flushed < state.requests.writes_cached
+        {
+            state.requests.writes_flushed = state.requests.writes_cached;
             self.note_missing(volume);
         }
     }
@@ -273,7 +279,7 @@ impl Resource {
     ) -> Option<DiskState> {
         let is_judged = disk >= DiskState::Consistent && self.exchanges_last_disk(peer);
         let Some(own) = self.own_identifiers(volume).filter(|_| is_judged) else { return Some(disk) };
-        let record = self.peers[peer].volumes[volume].detached_disk;
+        let record = self.peers[peer].volumes[volume].handshake.detached_disk;
         let freshness = generation::freshness(&own, record);
         let is_stale = self.is_known_stale(volume);
         Some(match (self.role, freshness) {
@@ -320,7 +326,8 @@ impl Resource {
     /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
     pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
         let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
-        let sentence = format!("{}: this disk is {}, and this node is Primary", code.text(), state.remembered);
+        let sentence =
+            format!("{}: this disk is {}, and this node is Primary", code.text(), state.backing.metadata_disk_state);
         let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
         Refusal::state(code, sentence).next(next)
     }
@@ -347,7 +354,7 @@ impl Resource {
         let is_ordinary = !self.is_being_forced(volume)
             && !own.current.is_just_created()
             && !Mutant::DisklessPrimaryRefusesGeneration.active();
-        let records = &mut self.volumes[volume].records;
+        let records = &mut self.volumes[volume].generations.last_disks;
         if !is_ordinary || !records.peer_sends_records {
             return random;
         }
@@ -375,34 +382,35 @@ impl Resource {
         generation: GenerationId,
     ) -> bool {
         let state = &self.volumes[volume];
-        state.records.has_used_peer
+        state.generations.last_disks.has_used_peer
             && state.disk_state < DiskState::Inconsistent
-            && !self.peers[peer].volumes[volume].went_ahead
+            && !self.peers[peer].volumes[volume].handshake.went_ahead
             && self.exchanges_last_disk(peer)
-            && generation::is_continuation_of(generation, state.exposed)
+            && generation::is_continuation_of(generation, state.generations.exposed)
     }
 
     /// A Primary's disk is gone. If no write was acknowledged under its generation, applications know only the parent generation.
     fn fall_back_to_parent_generation(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View) {
-        let unused = self.volumes[volume].records.unused.take();
+        let unused = self.volumes[volume].generations.last_disks.unused.take();
         let Some((unused, own)) = unused.zip(self.own_identifiers(volume)) else { return };
         let is_unwritten =
-            self.bits_left(volume, peer) == 0 && self.writes.iter().all(|(_, write)| write.volume != volume);
+            self.bits_left(volume, peer) == 0 && self.requests.writes.iter().all(|(_, write)| write.volume != volume);
         let is_unused = (old.role, old.disk) == (Role::Primary, DiskState::UpToDate)
             && unused.id.same_as(own.current)
             && unused.parent.same_as(own.bitmap)
             && (is_unwritten || self.is_gated(volume));
         if is_unused {
             let state = &mut self.volumes[volume];
-            state.exposed = unused.parent;
-            state.records.own = LastDisk::Exact(identifiers(unused.parent, GenerationId::NONE, own.history));
-            state.records.unused = Some(unused);
+            state.generations.exposed = unused.parent;
+            state.generations.last_disks.own =
+                LastDisk::Exact(identifiers(unused.parent, GenerationId::NONE, own.history));
+            state.generations.last_disks.unused = Some(unused);
         }
     }
 
     /// The peer may have continued from the parent generation since. A disk that kept the unused one would look like a split brain.
     fn undo_unused_generation(&mut self, volume: VolumeIndex) {
-        let Some(unused) = self.volumes[volume].records.unused else { return };
+        let Some(unused) = self.volumes[volume].generations.last_disks.unused else { return };
         let Some(peer) = self.sole_peer() else { return };
         let index = self.generation_index(volume, peer);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };

@@ -484,7 +484,7 @@ fn unconfirmed_write_is_reported_missing_if_disk_is_lost_while_frozen() {
         }
         lose(&mut scene);
         scene.order(Command::Detach { volume: 0, force: true });
-        assert_eq!(scene.machine.volumes[VolumeIndex(0)].is_missing_writes, !is_confirmed);
+        assert_eq!(scene.machine.volumes[VolumeIndex(0)].requests.is_missing_writes, !is_confirmed);
     }
 }
 

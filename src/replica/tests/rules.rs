@@ -75,10 +75,10 @@ fn losing_primary_of_two_is_demoted_and_sets_discard_my_data() {
         assert_eq!([Handler::PriLostAfterSb, Handler::SplitBrain].map(is_called), [has_users; 2]);
         let expected = if has_users { Role::Primary } else { Role::Secondary };
         assert_eq!(scene.machine.role(), expected);
-        assert_eq!(scene.machine.peers[PeerIndex(0)].discard_my_data, !has_users);
+        assert_eq!(scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data, !has_users);
         if !has_users {
             scene.promote();
-            assert!(!scene.machine.peers[PeerIndex(0)].discard_my_data);
+            assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data);
         }
     }
 }
@@ -260,10 +260,10 @@ fn primary_target_refuses_its_disk_if_inconsistent_was_not_recorded() {
     scene.promote();
     scene.cut();
     scene.order(Command::Detach { volume: 0, force: true });
-    assert_eq!(scene.machine.volumes[VolumeIndex(0)].exposed, THEIRS);
+    assert_eq!(scene.machine.volumes[VolumeIndex(0)].generations.exposed, THEIRS);
     // The generations reveal nothing if the resync was between equal ones.
     for exposed in [THEIRS, COMMON] {
-        scene.machine.volumes[VolumeIndex(0)].exposed = exposed;
+        scene.machine.volumes[VolumeIndex(0)].generations.exposed = exposed;
         (scene.view, scene.stable) = (as_good.clone(), as_good.clone());
         let id = scene.command(Command::Attach { volume: 0, facts: scene.device() });
         assert_eq!((scene.answers.get(&id), scene.state().disk), (Some(&false), DiskState::Diskless));

@@ -9,10 +9,11 @@ use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, BlockRequest, Packet};
 
@@ -66,7 +67,7 @@ impl Resource {
 
     /// Starts serving a digest request on the verify target.
     pub(in crate::replica) fn begin_answer(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        self.peers[peer].serving_bytes += range.bytes();
+        self.peers[peer].receiver.serving_bytes += range.bytes();
         self.insert_comparison(volume, peer, range, true);
     }
 
@@ -81,9 +82,9 @@ impl Resource {
             if is_answer { (Stage::Due, Kind::ResyncRead) } else { (Stage::Waiting, Kind::ResyncPending) };
         let (theirs, abandoned) = (Bytes::new(), false);
         let comparison = Comparison { volume, peer, range, held: None, stage, is_answer, theirs, abandoned };
-        let key = self.comparisons.insert(comparison);
+        let key = self.verify.comparisons.insert(comparison);
         let (held, now) = self.volumes[volume].conflicts.hold(range, kind, Owner::Comparison(key));
-        self.comparisons[key].held = Some(held);
+        self.verify.comparisons[key].held = Some(held);
         if now {
             self.continue_comparison(key);
         }
@@ -92,7 +93,7 @@ impl Resource {
 
     /// Handles the peer's digest. The local read runs after the peer's earlier writes and before its later ones.
     pub(in crate::replica) fn compare_with(&mut self, key: usize, theirs: Bytes) {
-        let state = &mut self.comparisons[key];
+        let state = &mut self.verify.comparisons[key];
         (state.stage, state.theirs) = (Stage::Due, theirs);
         let (volume, held) = (state.volume, state.held.expect("held from its beginning to its end"));
         if self.volumes[volume].conflicts.turn(held, Owner::Comparison(key)) {
@@ -102,13 +103,13 @@ impl Resource {
 
     /// The comparison's range, if its request is sent and awaits the peer's digest.
     pub(in crate::replica) fn asked_range(&self, key: usize) -> Option<SectorRange> {
-        let state = &self.comparisons[key];
+        let state = &self.verify.comparisons[key];
         matches!(state.stage, Stage::Asked(_)).then_some(state.range)
     }
 
     /// The time since which this comparison has waited for `peer`'s digest, if it does.
     pub(in crate::replica) fn compared_since(&self, key: usize, peer: PeerIndex) -> Option<Instant> {
-        match &self.comparisons[key] {
+        match &self.verify.comparisons[key] {
             Comparison { stage: Stage::Asked(since), peer: asked, .. } if *asked == peer => Some(*since),
             _ => None,
         }
@@ -116,13 +117,13 @@ impl Resource {
 
     /// Sends the request or starts the local read, once no conflicting I/O remains.
     pub(in crate::replica) fn continue_comparison(&mut self, key: usize) {
-        let state = &mut self.comparisons[key];
+        let state = &mut self.verify.comparisons[key];
         let (volume, peer, range) = (state.volume, state.peer, state.range);
         if state.abandoned {
             return self.forget_comparison(key);
         }
         if state.stage == Stage::Waiting {
-            state.stage = Stage::Asked(self.now);
+            state.stage = Stage::Asked(self.out.now);
             let packet = Packet::OnlineVerifyRequest(request_for(range));
             return self.send(peer, Stream::Data, volume, &packet);
         }
@@ -135,7 +136,7 @@ impl Resource {
     /// Handles the local read: the target sends its digest, the source compares. An unreadable block counts as
     /// different.
     pub(in crate::replica) fn on_comparison_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
-        let state = &mut self.comparisons[key];
+        let state = &mut self.verify.comparisons[key];
         let (volume, peer, range, theirs) = (state.volume, state.peer, state.range, std::mem::take(&mut state.theirs));
         let (is_answer, abandoned) = (state.is_answer, state.abandoned);
         self.forget_comparison(key);
@@ -157,12 +158,12 @@ impl Resource {
     }
 
     pub(in crate::replica) fn comparison_volume(&self, key: usize) -> VolumeIndex {
-        self.comparisons[key].volume
+        self.verify.comparisons[key].volume
     }
 
     /// The number of open verify requests: those sent to the peer, and those received from it.
     pub(in crate::replica) fn open_comparisons(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
-        let ours = self.comparisons.iter().map(|(_, state)| state);
+        let ours = self.verify.comparisons.iter().map(|(_, state)| state);
         let ours = ours.filter(|state| state.volume == volume && state.peer == peer && !state.abandoned);
         ours.fold((0, 0), |(asked, answering), state| {
             (asked + u64::from(matches!(state.stage, Stage::Asked(_))), answering + u64::from(state.is_answer))
@@ -171,33 +172,33 @@ impl Resource {
 
     /// Removes a finished or abandoned comparison and releases its range.
     pub(in crate::replica) fn forget_comparison(&mut self, key: usize) {
-        let state = self.comparisons.remove(key);
+        let state = self.verify.comparisons.remove(key);
         if let Some(held) = state.held {
             self.release_interval(state.volume, held);
         }
         if state.is_answer && !state.abandoned {
-            self.peers[state.peer].count_served(state.range.bytes());
+            self.peers[state.peer].receiver.count_served(state.range.bytes());
         }
     }
 
     /// Abandons the volume's open comparisons and queued verify requests when the verify ends.
     pub(in crate::replica) fn give_up_comparisons(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.peers[peer].wishes.retain(|(of, wish)| *of != volume || !wish.is_for_verify());
+        self.peers[peer].receiver.read_queue.retain(|(of, wish)| *of != volume || !wish.is_for_verify());
         let is_mine = |state: &Comparison| state.volume == volume && state.peer == peer && !state.abandoned;
         let mine: Vec<usize> =
-            self.comparisons.iter().filter(|(_, state)| is_mine(state)).map(|(key, _)| key).collect();
+            self.verify.comparisons.iter().filter(|(_, state)| is_mine(state)).map(|(key, _)| key).collect();
         for key in mine {
-            let is_reading = self.comparisons[key].stage == Stage::Reading;
+            let is_reading = self.verify.comparisons[key].stage == Stage::Reading;
             if !is_reading && !self.is_ready_to_run(volume, Owner::Comparison(key)) {
                 self.forget_comparison(key);
                 continue;
             }
             // A disk read or the ready queue still refers to this key.
-            let state = &mut self.comparisons[key];
+            let state = &mut self.verify.comparisons[key];
             state.abandoned = true;
             if state.is_answer {
                 let bytes = state.range.bytes();
-                self.peers[peer].count_served(bytes);
+                self.peers[peer].receiver.count_served(bytes);
             }
         }
     }

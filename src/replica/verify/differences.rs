@@ -110,18 +110,18 @@ impl Resource {
         actions: &mut Vec<Action>,
     ) {
         let volume = VolumeIndex(volume);
-        self.now = now;
-        std::mem::swap(&mut self.actions, actions);
+        self.out.now = now;
+        std::mem::swap(&mut self.out.actions, actions);
         match request {
             _ if self.peers.is_empty() => self.answer(id, Err(StateRefusal::NoNetConfig.into())),
-            DifferenceRequest::WaitForVerify => self.volumes[volume].verify_waiters.commands.push(id),
+            DifferenceRequest::WaitForVerify => self.volumes[volume].verify.waiters.commands.push(id),
             DifferenceRequest::Inspect => self.begin_inspection(id, volume, PeerIndex(0)),
             DifferenceRequest::Repair { from_peer, keeps_undo } => {
                 self.begin_repair(id, volume, PeerIndex(0), from_peer, keeps_undo)
             }
         }
         self.settle();
-        std::mem::swap(&mut self.actions, actions);
+        std::mem::swap(&mut self.out.actions, actions);
     }
 
     /// The differences of a volume, with at most `ranges_max` ranges. `None` unless both copies are connected and up to date: the
@@ -137,7 +137,7 @@ impl Resource {
         Some(Differences {
             bytes: self.bits_left(volume, peer) * BLOCK_BYTES,
             ranges: self.marked_ranges(volume, peer, 0).take(ranges_max).map(in_bytes).collect(),
-            samples: state.repair.samples().to_vec(),
+            samples: state.verify.repair.samples().to_vec(),
             peer_was_primary: state.record.record().peer_was_primary,
         })
     }
@@ -148,8 +148,8 @@ impl Resource {
         let marked = self.volumes.indices().filter(|volume| self.difference_state(*volume) != DifferenceState::None);
         marked
             .map(|volume| {
-                let is_verifying = self.peers.iter().any(|peer| peer.volumes[volume].verify.is_some());
-                let is_settled = !is_verifying && !self.volumes[volume].repair.is_running();
+                let is_verifying = self.peers.iter().any(|peer| peer.volumes[volume].verify.running.is_some());
+                let is_settled = !is_verifying && !self.volumes[volume].verify.repair.is_running();
                 self.differences(volume.0, 0).filter(|_| is_settled).map(|differences| differences.bytes)
             })
             .sum()
@@ -160,7 +160,7 @@ impl Resource {
         let view = self.view(volume, peer);
         (view.conn == ConnectionState::Connected || is_verify(view.conn))
             && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate)
-            && self.volumes[volume].size_change.is_none()
+            && self.volumes[volume].backing.size_change.is_none()
             && !self.is_to_sync_added(volume, peer)
     }
 
@@ -218,7 +218,7 @@ impl Resource {
             DifferenceState::Kept => false,
             // This node may have crashed before it stored the verify's result.
             DifferenceState::None => {
-                self.peers[peer].volumes[volume].records.peer_has_differences()
+                self.peers[peer].volumes[volume].handshake.records.peer_has_differences()
                     && self.view(volume, peer).conn < ConnectionState::Connected
                     && state.disk_state > DiskState::Inconsistent
                     && state.snapshots.live.is_none()
@@ -226,7 +226,7 @@ impl Resource {
         };
         let is_blank =
             self.superblock(volume.0).is_none_or(|superblock| superblock.generations.current.is_just_created());
-        is_at_risk && !is_blank && state.settings.split_brain_undo && !self.peers[peer].without_undo
+        is_at_risk && !is_blank && state.settings.split_brain_undo && !self.peers[peer].split_brain.without_undo
     }
 
     /// The handshake has decided: the target of a resync saves its differing blocks before it sends its bitmap.
@@ -238,8 +238,8 @@ impl Resource {
     ) {
         let must_keep = matches!(outcome, Outcome::Target { .. }) && self.must_keep_differences(volume, peer);
         let at = &mut self.peers[peer].volumes[volume];
-        at.keeps_only_differences = must_keep && !at.keeps_first;
-        at.keeps_first |= must_keep;
+        at.split_brain.snapshot_is_for_differences = must_keep && !at.split_brain.needs_snapshot;
+        at.split_brain.needs_snapshot |= must_keep;
     }
 
     /// For a resync that begins without a bitmap exchange: true if it has to wait for a snapshot.
@@ -264,7 +264,7 @@ impl Resource {
 
     pub(in crate::replica) fn note_end_of_verify(&mut self, volume: VolumeIndex, verify: &Verify) {
         let differing = verify.findings.differing();
-        self.volumes[volume].verify_waiters.last =
+        self.volumes[volume].verify.waiters.last =
             Some(VerifyResult { differing, unreadable: verify.skipped, left: verify.left() });
         if differing > 0 {
             self.save_marks(volume);
@@ -276,9 +276,12 @@ impl Resource {
         if self.difference_state(volume) != DifferenceState::None {
             self.follow_differences(volume, peer);
         }
-        let is_awaited = !self.volumes[volume].verify_waiters.commands.is_empty();
-        if is_awaited && self.peers[peer].volumes[volume].verify.is_none() && self.is_disk_record_durable(volume) {
-            for id in std::mem::take(&mut self.volumes[volume].verify_waiters.commands) {
+        let is_awaited = !self.volumes[volume].verify.waiters.commands.is_empty();
+        if is_awaited
+            && self.peers[peer].volumes[volume].verify.running.is_none()
+            && self.is_disk_record_durable(volume)
+        {
+            for id in std::mem::take(&mut self.volumes[volume].verify.waiters.commands) {
                 self.answer(id, self.verify_result(volume, peer));
             }
         }
@@ -289,7 +292,7 @@ impl Resource {
         let is_current = self.are_both_current(volume, peer);
         let is_repaired = is_current && self.bits_left(volume, peer) == 0;
         let state = &self.volumes[volume];
-        let has_lost_snapshot = is_current && state.snapshots.live.is_none() && !state.repair.is_running();
+        let has_lost_snapshot = is_current && state.snapshots.live.is_none() && !state.verify.repair.is_running();
         self.update_disk_record(volume, |record| {
             record.peer_was_primary =
                 !is_repaired && role != Role::Primary && (record.peer_was_primary || peer_role == Role::Primary);
@@ -305,7 +308,7 @@ impl Resource {
         let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
         let number = self.volumes[volume].settings.number;
         let kib = |blocks: u64| blocks * BLOCK_BYTES / 1024;
-        let (sentence, next) = match self.volumes[volume].verify_waiters.last {
+        let (sentence, next) = match self.volumes[volume].verify.waiters.last {
             None => (format!("no verify of volume {number} has run"), "verify"),
             Some(VerifyResult { differing: differing @ 1.., .. }) => {
                 let size = kib(differing);

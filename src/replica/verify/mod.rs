@@ -21,6 +21,7 @@ pub(super) mod findings;
 pub(super) mod repair;
 pub(super) mod repair_run;
 pub(super) mod source;
+pub(super) mod state;
 pub(super) mod target;
 
 use std::ops::Range;
@@ -166,8 +167,8 @@ impl Resource {
             self.doubt_backups(volume, Some(range));
             self.note_difference(volume);
         }
-        let now = self.now;
-        let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
+        let now = self.out.now;
+        let Some(verify) = self.peers[peer].volumes[volume].verify.running.as_mut() else { return };
         let (first, end) = range.blocks_touched();
         let mut runs = Vec::new();
         for block in first.0..end.0 {
@@ -193,14 +194,14 @@ impl Resource {
     pub(super) fn finish_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(verify) = self.end_verify(volume, peer) else { return };
         let number = self.volumes[volume].settings.number;
-        let (seconds, judged) = (self.now.since(verify.started).as_secs(), verify.findings.judged());
+        let (seconds, judged) = (self.out.now.since(verify.started).as_secs(), verify.findings.judged());
         self.log(LogLevel::Info, format!("volume {number}: online verify done ({} KiB in {seconds} s)", judged * 4));
         if verify.skipped > 0 {
             let skipped = verify.skipped;
             self.log(LogLevel::Warn, format!("volume {number}: the peer could not read {skipped} 4k blocks"));
         }
         if verify.skipped == 0 && judged >= self.blocks_of_volume(volume) {
-            self.peers[peer].volumes[volume].verified = Some(self.now);
+            self.peers[peer].volumes[volume].verify.completed_at = Some(self.out.now);
         }
         let differing = verify.findings.differing();
         if differing > 0 {
@@ -219,20 +220,20 @@ impl Resource {
     pub(super) fn leave_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.end_verify(volume, peer).is_some() {
             let number = self.volumes[volume].settings.number;
-            let sector = BlockIndex(self.peers[peer].volumes[volume].verify_from).sector().0;
+            let sector = BlockIndex(self.peers[peer].volumes[volume].verify.resume_at).sector().0;
             self.log(LogLevel::Info, format!("volume {number}: Online Verify reached sector {sector}"));
         }
     }
 
     fn end_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<Verify> {
-        let mut verify = self.peers[peer].volumes[volume].verify.take()?;
+        let mut verify = self.peers[peer].volumes[volume].verify.running.take()?;
         self.give_up_comparisons(volume, peer);
         let runs = verify.findings.close();
         self.report(volume, runs);
         let next = verify.findings.next();
         self.note_end_of_verify(volume, &verify);
         let is_whole = next >= self.blocks_of_volume(volume);
-        self.peers[peer].volumes[volume].verify_from = if is_whole { 0 } else { next };
+        self.peers[peer].volumes[volume].verify.resume_at = if is_whole { 0 } else { next };
         Some(verify)
     }
 }

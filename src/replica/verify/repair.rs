@@ -118,7 +118,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn begin_inspection(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
-        self.volumes[volume].repair.samples.clear();
+        self.volumes[volume].verify.repair.samples.clear();
         self.begin_own_job(id, volume, peer, Task::Inspect);
     }
 
@@ -135,7 +135,7 @@ impl Resource {
     fn begin_job(&mut self, volume: VolumeIndex, peer: PeerIndex, id: u64, task: Task, command: Option<CommandId>) {
         let stage = if task == Task::Source { Stage::Serving } else { Stage::Listing(0) };
         let job = Job { id, peer, task, stage, command, run: None, repaired_blocks: 0, needs_snapshot: false };
-        self.volumes[volume].repair.job = Some(job);
+        self.volumes[volume].verify.repair.job = Some(job);
         if task != Task::Source {
             self.send_repair_step(volume, RepairStep::ListMarks { from: 0 });
         }
@@ -143,7 +143,7 @@ impl Resource {
 
     fn refusal_of_new_job(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Refusal> {
         let number = self.volumes[volume].settings.number;
-        let is_busy = self.volumes[volume].repair.is_running();
+        let is_busy = self.volumes[volume].verify.repair.is_running();
         let busy = || Refusal::state(StateRefusal::InTransientState, format!("a repair of volume {number} is running"));
         self.obstacle_to_repair(volume, peer).or_else(|| is_busy.then(busy))
     }
@@ -183,7 +183,7 @@ impl Resource {
 
     /// Sends a step of the volume's job.
     pub(in crate::replica) fn send_repair_step(&mut self, volume: VolumeIndex, step: RepairStep) {
-        if let Some(&Job { id, peer, .. }) = self.volumes[volume].repair.job.as_ref() {
+        if let Some(&Job { id, peer, .. }) = self.volumes[volume].verify.repair.job.as_ref() {
             self.send_extension(volume, peer, &Extension::Repair(id, step));
         }
     }
@@ -197,7 +197,7 @@ impl Resource {
     ) {
         // A packet before this one may have ended the job.
         self.check_repair(volume);
-        if self.volumes[volume].repair.job.as_ref().is_none_or(|job| job.id != id) {
+        if self.volumes[volume].verify.repair.job.as_ref().is_none_or(|job| job.id != id) {
             let task = match step {
                 RepairStep::Offer { keeps_undo } => Task::Target { keeps_undo },
                 RepairStep::ListMarks { from: 0 } => Task::Source,
@@ -219,7 +219,7 @@ impl Resource {
 
     /// `None` if the step does not fit the job's stage or the volume's size.
     fn take_repair_step(&mut self, volume: VolumeIndex, peer: PeerIndex, step: RepairStep) -> Option<()> {
-        let &Job { task, stage, run, .. } = self.volumes[volume].repair.job.as_ref()?;
+        let &Job { task, stage, run, .. } = self.volumes[volume].verify.repair.job.as_ref()?;
         match (step, stage, run) {
             (RepairStep::Failed(reason), ..) => {
                 let reason = format!("{}: {reason}", self.peers[peer].settings.name);
@@ -278,7 +278,7 @@ impl Resource {
         }
         if has_more {
             let from = ranges.last().map(|last| last.end).filter(|end| *end > from)?;
-            self.volumes[volume].repair.job.as_mut()?.stage = Stage::Listing(from);
+            self.volumes[volume].verify.repair.job.as_mut()?.stage = Stage::Listing(from);
             self.send_repair_step(volume, RepairStep::ListMarks { from });
             return Some(());
         }
@@ -286,7 +286,7 @@ impl Resource {
         // An interrupted repair has made the snapshot already; a new one would lack what that repair overwrote.
         let is_kept =
             self.difference_state(volume) == DifferenceState::Kept && self.volumes[volume].snapshots.live.is_some();
-        let job = self.volumes[volume].repair.job.as_mut()?;
+        let job = self.volumes[volume].verify.repair.job.as_mut()?;
         job.needs_snapshot = is_needed && job.task == Task::Target { keeps_undo: true };
         if job.needs_snapshot && !is_kept {
             job.stage = Stage::Saving;
@@ -299,7 +299,7 @@ impl Resource {
 
     /// The snapshot that the repair waited for is durable, or could not be made.
     pub(in crate::replica) fn on_repair_snapshot(&mut self, volume: VolumeIndex, result: Result<(), &str>) {
-        let Some(job) = self.volumes[volume].repair.job.as_mut().filter(|job| job.stage == Stage::Saving) else {
+        let Some(job) = self.volumes[volume].verify.repair.job.as_mut().filter(|job| job.stage == Stage::Saving) else {
             return;
         };
         job.stage = Stage::Copying(0);
@@ -317,7 +317,7 @@ impl Resource {
 
     /// Ends the job if the states no longer allow it.
     pub(in crate::replica) fn check_repair(&mut self, volume: VolumeIndex) {
-        let Some(job) = self.volumes[volume].repair.job.as_ref() else { return };
+        let Some(job) = self.volumes[volume].verify.repair.job.as_ref() else { return };
         if let Some(refusal) = self.obstacle_to_repair(volume, job.peer) {
             self.fail_repair(volume, &refusal.sentence);
         } else if job.needs_snapshot
@@ -331,7 +331,7 @@ impl Resource {
     /// Called after each event: begins the target's next run.
     pub(in crate::replica) fn settle_repair(&mut self, volume: VolumeIndex) {
         self.check_repair(volume);
-        let state = &self.volumes[volume].repair;
+        let state = &self.volumes[volume].verify.repair;
         let Some(&Job { peer, task, stage: Stage::Copying(from), run: None, .. }) = state.job.as_ref() else { return };
         if !self.is_disk_record_durable(volume) {
             // After a crash the record must say that the snapshot exists, or the next resync would replace it.
@@ -343,7 +343,7 @@ impl Resource {
             let blocks = marked.start..marked.end.min(marked.start + RUN_BLOCKS_MAX);
             Some((if task == Task::Inspect { marked.end } else { blocks.end }, self.sectors_of(volume, &blocks)?))
         });
-        if let Some(job) = self.volumes[volume].repair.job.as_mut() {
+        if let Some(job) = self.volumes[volume].verify.repair.job.as_mut() {
             job.stage = next.map_or(Stage::Finishing, |(from, _)| Stage::Copying(from));
         }
         match next {
@@ -354,15 +354,15 @@ impl Resource {
 
     fn begin_run(&mut self, volume: VolumeIndex, peer: PeerIndex, task: Task, range: SectorRange) {
         let run = self.hold_run(volume, peer, task, range);
-        if let Some(job) = self.volumes[volume].repair.job.as_mut() {
+        if let Some(job) = self.volumes[volume].verify.repair.job.as_mut() {
             job.run = Some(run);
         }
-        self.stirred = true;
+        self.out.needs_another_pass = true;
     }
 
     /// The job's run has ended; both copies have the same `repaired` sectors.
     pub(in crate::replica) fn on_run_finished(&mut self, volume: VolumeIndex, repaired: Option<SectorRange>) {
-        let Some(job) = self.volumes[volume].repair.job.as_mut() else { return };
+        let Some(job) = self.volumes[volume].verify.repair.job.as_mut() else { return };
         job.run = None;
         if let Some(range) = repaired {
             job.repaired_blocks += range.sectors.div_ceil(BLOCK_SECTORS);
@@ -382,7 +382,7 @@ impl Resource {
     /// Ends the job on both nodes.
     pub(in crate::replica) fn fail_repair(&mut self, volume: VolumeIndex, reason: &str) {
         // A connection that is shaking hands is a new one, and knows nothing of the job.
-        let job = self.volumes[volume].repair.job.as_ref();
+        let job = self.volumes[volume].verify.repair.job.as_ref();
         if job.is_some_and(|job| self.view(volume, job.peer).conn >= ConnectionState::Connected) {
             self.send_repair_step(volume, RepairStep::Failed(reason.to_owned()));
         }
@@ -390,12 +390,12 @@ impl Resource {
     }
 
     fn end_job(&mut self, volume: VolumeIndex, result: Result<(), Refusal>) {
-        let Some(job) = self.volumes[volume].repair.job.take() else { return };
+        let Some(job) = self.volumes[volume].verify.repair.job.take() else { return };
         if let Some(run) = job.run {
             self.abandon_run(run);
         }
         if job.repaired_blocks > 0 {
-            self.volumes[volume].repair.samples.clear();
+            self.volumes[volume].verify.repair.samples.clear();
             self.save_marks(volume);
             let (number, other) = (self.volumes[volume].settings.number, &self.peers[job.peer].settings.name);
             let kib = job.repaired_blocks * BLOCK_BYTES / 1024;
@@ -411,6 +411,6 @@ impl Resource {
         if let Some(id) = job.command {
             self.answer(id, result);
         }
-        self.stirred = true;
+        self.out.needs_another_pass = true;
     }
 }

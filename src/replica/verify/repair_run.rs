@@ -13,10 +13,11 @@ use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::{Owner, Pending};
+use crate::replica::volume::Owner;
 use crate::wire::extension::RepairStep;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,9 +57,9 @@ impl Resource {
     ) -> usize {
         let (stage, kind) =
             if task == Task::Source { (Stage::Due, Kind::ResyncRead) } else { (Stage::Unasked, Kind::ResyncPending) };
-        let key = self.repair_runs.vacant_key();
+        let key = self.verify.repair_runs.vacant_key();
         let (held, is_free) = self.volumes[volume].conflicts.hold(range, kind, Owner::Repair(key));
-        self.repair_runs.insert(Run {
+        self.verify.repair_runs.insert(Run {
             volume,
             peer,
             task,
@@ -76,16 +77,16 @@ impl Resource {
 
     /// No write is in the run's way any more.
     pub(in crate::replica) fn continue_run(&mut self, key: usize) {
-        let Run { volume, task, range, stage, .. } = self.repair_runs[key];
+        let Run { volume, task, range, stage, .. } = self.verify.repair_runs[key];
         // If this ends the job, it must find the run busy and leave it to be removed here.
-        self.repair_runs[key].stage = Stage::OnDisk;
+        self.verify.repair_runs[key].stage = Stage::OnDisk;
         self.check_repair(volume);
-        let run = &mut self.repair_runs[key];
+        let run = &mut self.verify.repair_runs[key];
         if run.is_abandoned {
             return self.remove_run(key);
         }
         if stage == Stage::Unasked {
-            run.stage = Stage::WithPeer(self.now);
+            run.stage = Stage::WithPeer(self.out.now);
             let (first, end) = range.blocks_touched();
             return self.send_repair_step(volume, RepairStep::Read(first.0..end.0));
         }
@@ -102,10 +103,10 @@ impl Resource {
 
     /// The source's contents have arrived. `None` if they were not asked for.
     pub(in crate::replica) fn on_repair_data(&mut self, key: usize, payload: Bytes) -> Option<()> {
-        if !self.is_run_with_peer(key) || payload.len() as u64 != self.repair_runs[key].range.bytes() {
+        if !self.is_run_with_peer(key) || payload.len() as u64 != self.verify.repair_runs[key].range.bytes() {
             return None;
         }
-        let run = &mut self.repair_runs[key];
+        let run = &mut self.verify.repair_runs[key];
         (run.stage, run.payload) = (Stage::Due, payload);
         if self.volumes[run.volume].conflicts.turn(run.held, Owner::Repair(key)) {
             self.continue_run(key);
@@ -114,13 +115,13 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_repair_io(&mut self, key: usize, result: Result<Bytes, DiskError>) {
-        let Run { volume, task, range, .. } = self.repair_runs[key];
+        let Run { volume, task, range, .. } = self.verify.repair_runs[key];
         let is_write = matches!(task, Task::Target { .. });
         match &result {
-            Err(error) if !self.repair_runs[key].is_abandoned => self.fail_repair(volume, &error.to_string()),
+            Err(error) if !self.verify.repair_runs[key].is_abandoned => self.fail_repair(volume, &error.to_string()),
             _ => self.check_repair(volume),
         }
-        let run = &mut self.repair_runs[key];
+        let run = &mut self.verify.repair_runs[key];
         match result {
             Err(error) => {
                 self.remove_run(key);
@@ -128,12 +129,12 @@ impl Resource {
             }
             Ok(_) if run.is_abandoned => self.remove_run(key),
             Ok(contents) if task == Task::Source => {
-                run.stage = Stage::WithPeer(self.now);
+                run.stage = Stage::WithPeer(self.out.now);
                 self.send_repair_step(volume, RepairStep::Data(contents));
             }
             Ok(contents) => {
                 if !is_write {
-                    self.volumes[volume].repair.add_sample(DifferenceSample::new(
+                    self.volumes[volume].verify.repair.add_sample(DifferenceSample::new(
                         range.start.byte(),
                         &contents,
                         &run.payload,
@@ -146,37 +147,37 @@ impl Resource {
     }
 
     pub(in crate::replica) fn finish_run(&mut self, key: usize, is_repaired: bool) {
-        let Run { volume, range, .. } = self.repair_runs[key];
+        let Run { volume, range, .. } = self.verify.repair_runs[key];
         self.on_run_finished(volume, is_repaired.then_some(range));
         self.remove_run(key);
     }
 
     /// The run's job has ended.
     pub(in crate::replica) fn abandon_run(&mut self, key: usize) {
-        let Run { volume, stage, .. } = self.repair_runs[key];
+        let Run { volume, stage, .. } = self.verify.repair_runs[key];
         if stage == Stage::OnDisk || self.is_ready_to_run(volume, Owner::Repair(key)) {
-            self.repair_runs[key].is_abandoned = true;
+            self.verify.repair_runs[key].is_abandoned = true;
         } else {
             self.remove_run(key);
         }
     }
 
     fn remove_run(&mut self, key: usize) {
-        let run = self.repair_runs.remove(key);
+        let run = self.verify.repair_runs.remove(key);
         self.release_interval(run.volume, run.held);
     }
 
     pub(in crate::replica) fn run_volume(&self, key: usize) -> VolumeIndex {
-        self.repair_runs[key].volume
+        self.verify.repair_runs[key].volume
     }
 
     pub(in crate::replica) fn is_run_with_peer(&self, key: usize) -> bool {
-        matches!(self.repair_runs[key].stage, Stage::WithPeer(_))
+        matches!(self.verify.repair_runs[key].stage, Stage::WithPeer(_))
     }
 
     /// Since when the run has waited for that peer.
     pub(in crate::replica) fn run_awaited_since(&self, key: usize, peer: PeerIndex) -> Option<Instant> {
-        match self.repair_runs[key] {
+        match self.verify.repair_runs[key] {
             Run { stage: Stage::WithPeer(since), peer: awaited, .. } if awaited == peer => Some(since),
             _ => None,
         }

@@ -105,7 +105,8 @@ impl Resource {
         let view = self.view(volume, peer);
         self.change(volume, peer, View { conn: ConnectionState::VerifyS, ..view }, Origin::Wish)?;
         let blocks = self.blocks_of_volume(volume);
-        let from = part.start.map_or(self.peers[peer].volumes[volume].verify_from, |sector| Sector(sector).block().0);
+        let from =
+            part.start.map_or(self.peers[peer].volumes[volume].verify.resume_at, |sector| Sector(sector).block().0);
         // Before protocol version 90, the target expects the whole volume.
         let first = if self.version(peer) < 90 { 0 } else { from.min(blocks.saturating_sub(1)) };
         // Verify at least one block: the first request is what tells the target that the verify has begun.
@@ -114,11 +115,11 @@ impl Resource {
             controller: Controller::new(self.resync_settings(volume, peer)),
             cursor: first,
             open: BTreeMap::new(),
-            tick_at: Some(self.now),
+            tick_at: Some(self.out.now),
             allowance: 0,
         };
         let side = Side::Source(Box::new(source));
-        self.peers[peer].volumes[volume].verify = Some(Verify::new(self.now, first..end, side));
+        self.peers[peer].volumes[volume].verify.running = Some(Verify::new(self.out.now, first..end, side));
         let (number, sector) = (self.volumes[volume].settings.number, BlockIndex(first).sector());
         self.log(LogLevel::Info, format!("volume {number}: starting online verify from sector {sector}"));
         self.on_verify_tick(volume, peer);
@@ -128,7 +129,7 @@ impl Resource {
     /// Changes the end of the running verify. Blocks already requested are still compared.
     fn move_end_of_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, stop: Option<u64>) {
         let blocks = self.blocks_of_volume(volume);
-        if let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() {
+        if let Some(verify) = self.peers[peer].volumes[volume].verify.running.as_mut() {
             let cursor = verify.source().map_or(0, |source| source.cursor);
             verify.blocks.end = end_of(stop, blocks).max(cursor);
         }
@@ -136,7 +137,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn verify_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
-        match &self.peers[peer].volumes[volume].verify.as_ref()?.side {
+        match &self.peers[peer].volumes[volume].verify.running.as_ref()?.side {
             Side::Source(source) => source.tick_at,
             Side::Target(_) => None,
         }
@@ -144,8 +145,8 @@ impl Resource {
 
     /// Runs the source's 100 ms tick if it is due: requests as many digests as the rate controller allows.
     pub(in crate::replica) fn on_verify_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let now = self.now;
-        let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
+        let now = self.out.now;
+        let Some(verify) = self.peers[peer].volumes[volume].verify.running.as_mut() else { return };
         let (mark, left) = (verify.marks.recent(), verify.left());
         let Some(source) = verify.source().filter(|source| source.tick_at.is_some_and(|at| at <= now)) else { return };
         source.tick_at = Some(now + TICK);
@@ -160,17 +161,17 @@ impl Resource {
     }
 
     pub(in crate::replica) fn verify_source(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<&mut Source> {
-        self.peers[peer].volumes[volume].verify.as_mut().and_then(Verify::source)
+        self.peers[peer].volumes[volume].verify.running.as_mut().and_then(Verify::source)
     }
 
     fn ask_for_digests(&mut self, volume: VolumeIndex, peer: PeerIndex, mut budget: u64) {
         let device = self.volumes[volume].device_sectors;
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
         while budget >= BLOCK_SECTORS {
-            let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
+            let Some(verify) = self.peers[peer].volumes[volume].verify.running.as_mut() else { return };
             let (first, end, next) = (verify.blocks.start, verify.blocks.end, verify.findings.next());
             let Some(source) = verify.source() else { return };
-            if source.open.get(&first).is_some_and(|key| self.comparisons[*key].is_unasked()) {
+            if source.open.get(&first).is_some_and(|key| self.verify.comparisons[*key].is_unasked()) {
                 // The target treats the first request that it receives as the start, and counts from there.
                 return;
             }
@@ -271,7 +272,7 @@ impl Resource {
     }
 
     fn try_finish_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
+        let Some(verify) = self.peers[peer].volumes[volume].verify.running.as_mut() else { return };
         let end = verify.blocks.end;
         if verify.source().is_some_and(|source| source.cursor >= end && source.open.is_empty()) {
             self.finish_verify(volume, peer);

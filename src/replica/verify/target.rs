@@ -26,11 +26,11 @@ impl Resource {
     pub(in crate::replica) fn become_verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let blocks = self.blocks_of_volume(volume);
         let side = Side::Target(Target::default());
-        self.peers[peer].volumes[volume].verify = Some(Verify::new(self.now, 0..blocks, side));
+        self.peers[peer].volumes[volume].verify.running = Some(Verify::new(self.out.now, 0..blocks, side));
     }
 
     fn verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<&mut Target> {
-        self.peers[peer].volumes[volume].verify.as_mut().and_then(Verify::target)
+        self.peers[peer].volumes[volume].verify.running.as_mut().and_then(Verify::target)
     }
 
     /// Whether this node is the target of a verify whose first request has arrived.
@@ -59,10 +59,10 @@ impl Resource {
             return self.send(peer, Stream::Meta, volume, &Packet::NegResyncDataReply(ack));
         };
         if !std::mem::replace(&mut target.has_begun, true) && self.version(peer) >= 90 {
-            let (blocks, now) = (self.blocks_of_volume(volume), self.now);
+            let (blocks, now) = (self.blocks_of_volume(volume), self.out.now);
             let side = Side::Target(Target { has_begun: true, ending: None });
             let verify = Verify::new(now, range.start.block().0..blocks, side);
-            self.peers[peer].volumes[volume].verify = Some(verify);
+            self.peers[peer].volumes[volume].verify.running = Some(verify);
         }
         self.begin_answer(volume, peer, range);
     }
@@ -92,7 +92,7 @@ impl Resource {
             return;
         }
         self.judge(volume, peer, range, verdict);
-        if self.peers[peer].volumes[volume].verify.as_ref().is_some_and(|verify| verify.left() == 0) {
+        if self.peers[peer].volumes[volume].verify.running.as_ref().is_some_and(|verify| verify.left() == 0) {
             self.finish_verify(volume, peer);
         }
     }

@@ -1,0 +1,40 @@
+//! The time of the current event, and everything that handling it produces.
+
+use bytes::BytesMut;
+
+use super::action::{Action, LogLevel};
+use super::admin::refusal::Refusal;
+use crate::model::ids::CommandId;
+use crate::model::time::Instant;
+
+/// The size of the buffer from which encoded packet headers are split. It lasts for hundreds of packets; without
+/// preallocation each packet would allocate its own.
+const HEADS_BYTES: usize = 16 << 10;
+
+/// The service through which all actions leave the resource.
+#[derive(Debug)]
+pub(super) struct Output {
+    pub(super) now: Instant,
+    /// The caller's list of actions, while an event is handled.
+    pub(super) actions: Vec<Action>,
+    /// Encoded headers; split off packet by packet.
+    pub(super) heads: BytesMut,
+    /// True if the state changed in a way that needs another pass of `settle`.
+    pub(super) needs_another_pass: bool,
+}
+
+impl Output {
+    pub(super) fn new() -> Self {
+        let heads = BytesMut::with_capacity(HEADS_BYTES);
+        Self { now: Instant::default(), actions: Vec::new(), heads, needs_another_pass: false }
+    }
+
+    pub(super) fn log(&mut self, level: LogLevel, sentence: impl Into<String>) {
+        self.actions.push(Action::Log { level, sentence: sentence.into() });
+    }
+
+    /// Replies to an admin command.
+    pub(super) fn answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        self.actions.push(Action::Answer { id, result });
+    }
+}

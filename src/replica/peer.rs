@@ -1,0 +1,153 @@
+//! The state of one peer, and of each volume with that peer. Each folder's part is a struct defined in that folder.
+
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::connection::digests::Digests;
+use crate::replica::connection::establish::Times;
+use crate::replica::connection::link::{Connection, Link};
+use crate::replica::connection::state::{ConnectionAttempts, PeerVolumeConnection};
+use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
+use crate::replica::lease::state::PeerLease;
+use crate::replica::receiver::state::{PeerReceiver, PeerVolumeReceiver};
+use crate::replica::request::state::PeerVolumeRequests;
+use crate::replica::request::transfer::TransferLog;
+use crate::replica::resync::state::PeerVolumeResync;
+use crate::replica::settings::PeerSettings;
+use crate::replica::split_brain::state::{PeerSplitBrain, PeerVolumeSplitBrain};
+use crate::replica::state::tracking::{PeerChanges, PeerVolumeHandshake};
+use crate::replica::verify::state::PeerVolumeVerify;
+
+/// A peer of the resource.
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) settings: PeerSettings,
+    /// Used in place of the algorithms in `settings`.
+    pub(super) digests: Digests,
+    /// The connection state up to WFReportParams. Above that, each volume has its own.
+    pub(super) conn: ConnectionState,
+    pub(super) connection: Connection,
+    pub(super) role: Role,
+    pub(super) volumes: IndexVec<VolumeIndex, PeerVolume>,
+    pub(super) log: TransferLog,
+    /// The writes kept for retransmission in case the peer returns before the manager replies.
+    pub(super) kept: Option<crate::replica::request::resend::Kept>,
+    pub(super) attempts: ConnectionAttempts,
+    pub(super) split_brain: PeerSplitBrain,
+    pub(super) receiver: PeerReceiver,
+    pub(super) changes: PeerChanges,
+    pub(super) lease: PeerLease,
+}
+
+impl Peer {
+    pub(super) fn new(settings: PeerSettings, volumes: usize) -> Self {
+        Self {
+            digests: Digests::of(&settings),
+            settings,
+            conn: ConnectionState::StandAlone,
+            connection: Connection::Off,
+            role: Role::Unknown,
+            volumes: (0..volumes).map(|_| PeerVolume::new()).collect(),
+            log: TransferLog::default(),
+            kept: None,
+            attempts: ConnectionAttempts::default(),
+            split_brain: PeerSplitBrain::default(),
+            receiver: PeerReceiver::new(),
+            changes: PeerChanges::default(),
+            lease: PeerLease::default(),
+        }
+    }
+
+    pub(super) fn link(&self) -> Option<&Link> {
+        match &self.connection {
+            Connection::Linked(link) => Some(link),
+            Connection::Off | Connection::Establishing(_) => None,
+        }
+    }
+
+    pub(super) fn link_mut(&mut self) -> Option<&mut Link> {
+        match &mut self.connection {
+            Connection::Linked(link) => Some(link),
+            Connection::Off | Connection::Establishing(_) => None,
+        }
+    }
+
+    pub(super) fn times(&self) -> Times {
+        Times { connect_interval: self.settings.connect_interval, first_packet: 4 * self.settings.ping_timeout }
+    }
+}
+
+impl IndexVec<PeerIndex, Peer> {
+    /// The only peer, if one is configured. Code that would be wrong with several peers calls this.
+    pub(super) fn sole_peer(&self) -> Option<&Peer> {
+        self.iter().next()
+    }
+}
+
+/// The replication state of one volume with one peer.
+#[derive(Debug)]
+pub(super) struct PeerVolume {
+    /// The volume's connection state. Valid only while linked, as WFReportParams or above.
+    pub(super) conn: ConnectionState,
+    pub(super) pdsk: DiskState,
+    pub(super) user_isp: bool,
+    pub(super) peer_isp: bool,
+    pub(super) aftr_isp: bool,
+    pub(super) counters: PeerCounters,
+    pub(super) connection: PeerVolumeConnection,
+    pub(super) handshake: PeerVolumeHandshake,
+    pub(super) resync: PeerVolumeResync,
+    pub(super) split_brain: PeerVolumeSplitBrain,
+    pub(super) receiver: PeerVolumeReceiver,
+    pub(super) requests: PeerVolumeRequests,
+    pub(super) verify: PeerVolumeVerify,
+}
+
+impl PeerVolume {
+    fn new() -> Self {
+        Self {
+            conn: ConnectionState::WfReportParams,
+            pdsk: DiskState::Unknown,
+            user_isp: false,
+            peer_isp: false,
+            aftr_isp: false,
+            counters: PeerCounters::default(),
+            connection: PeerVolumeConnection::new(),
+            handshake: PeerVolumeHandshake::default(),
+            resync: PeerVolumeResync::default(),
+            split_brain: PeerVolumeSplitBrain::default(),
+            receiver: PeerVolumeReceiver::default(),
+            requests: PeerVolumeRequests::default(),
+            verify: PeerVolumeVerify::default(),
+        }
+    }
+
+    /// Resets all state that belongs to one connection.
+    pub(super) fn forget_connection(&mut self) {
+        self.conn = ConnectionState::WfReportParams;
+        self.requests.forget_connection();
+        self.receiver.forget_connection();
+        self.split_brain.forget_connection();
+        self.resync.forget_connection();
+        self.handshake.forget_connection();
+        self.connection.forget_connection();
+        self.counters.forget_connection();
+    }
+}
+
+/// The traffic of one volume with one peer, for status and for the resync throttle.
+#[derive(Debug, Default)]
+pub(super) struct PeerCounters {
+    /// Sectors that applications wrote, or read locally, since the last resync tick.
+    pub(super) application_sectors: u64,
+    pub(super) sectors_sent: u64,
+    pub(super) sectors_received: u64,
+    pub(super) pending_acks: u64,
+    pub(super) unacked: u64,
+}
+
+impl PeerCounters {
+    /// Resets the state that belongs to one connection.
+    pub(super) fn forget_connection(&mut self) {
+        self.pending_acks = 0;
+        self.unacked = 0;
+    }
+}

@@ -1,0 +1,67 @@
+//! The state of application requests, as the resource, its volumes and its peers hold it.
+
+use std::collections::VecDeque;
+
+use slab::Slab;
+
+use crate::replica::event::Request;
+use crate::replica::index::{KeyedSlab, WriteKey};
+use crate::replica::request::congestion::CatchUp;
+
+/// The application requests in progress.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct RequestState {
+    /// Application write requests in progress, each split into pieces.
+    pub(in crate::replica) parents: Slab<crate::replica::request::Parent>,
+    /// Pieces of writes of applications, until the peer has confirmed their epoch.
+    pub(in crate::replica) writes: KeyedSlab<WriteKey, crate::replica::request::Write>,
+    pub(in crate::replica) reads: Slab<crate::replica::request::read::Read>,
+    pub(in crate::replica) late_reads: Vec<crate::replica::request::read::LateRead>,
+}
+
+/// The application requests of one volume.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct VolumeRequests {
+    /// Requests that may not begin now, oldest first.
+    pub(in crate::replica) blocked: VecDeque<Request>,
+    /// Admitted writes that are not submitted yet, because a handshake or a resync start forbids it.
+    pub(in crate::replica) postponed: Vec<WriteKey>,
+    /// Requests whose reply waits for a new generation or the reply gate, oldest first.
+    pub(in crate::replica) frozen: Vec<crate::replica::request::completion::Frozen>,
+    /// The superblock version that must be durable before any reply is sent.
+    pub(in crate::replica) reply_gate: Option<u64>,
+    /// Pieces of application writes between submission and completion.
+    pub(in crate::replica) writes_running: usize,
+    pub(in crate::replica) flushes: slab::Slab<crate::replica::request::flush::Flush>,
+    /// Acknowledged writes that the peer has not confirmed and that await retransmission, oldest first.
+    pub(in crate::replica) to_retransmit: Vec<WriteKey>,
+    /// True if an acknowledged write may be lost, so the next flush fails.
+    pub(in crate::replica) is_missing_writes: bool,
+    /// The number of local writes completed into the disk's cache. `writes_flushed` counts those that client flushes
+    /// have covered.
+    pub(in crate::replica) writes_cached: u64,
+    pub(in crate::replica) writes_flushed: u64,
+    /// For round-robin `read-balancing`: true if the next read goes to the peer.
+    pub(in crate::replica) reads_from_peer_next: bool,
+}
+
+/// The replication of one volume's application writes to one peer.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct PeerVolumeRequests {
+    /// True if the peer was also Primary on the last connection, so its writes may be newer than those sent from here.
+    pub(in crate::replica) peer_was_primary: bool,
+    /// Sectors of writes that were sent and are not confirmed with their epoch.
+    pub(in crate::replica) in_flight_sectors: u64,
+    /// The progress towards the resync while this node is Ahead.
+    pub(in crate::replica) catch_up: CatchUp,
+    /// True if this node went Ahead during a resync, whose UUID the next resync reuses.
+    pub(in crate::replica) reuses_resync_uuid: bool,
+}
+
+impl PeerVolumeRequests {
+    /// Resets the state that belongs to one connection.
+    pub(in crate::replica) fn forget_connection(&mut self) {
+        self.catch_up = CatchUp::Draining;
+        self.reuses_resync_uuid = false;
+    }
+}
