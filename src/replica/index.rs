@@ -177,10 +177,6 @@ impl<K: Key, T> KeyedSlab<K, T> {
         self.0.get(key.position())
     }
 
-    pub(super) fn get_mut(&mut self, key: K) -> Option<&mut T> {
-        self.0.get_mut(key.position())
-    }
-
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }

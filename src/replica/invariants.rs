@@ -34,7 +34,7 @@ impl Resource {
             for (volume, at) in peer.volumes.entries() {
                 let conn = self.view(volume, number).conn;
                 assert!(
-                    at.verify.running.is_some() == is_verify(conn),
+                    at.verify.is_running() == is_verify(conn),
                     "volume {volume} is {conn} and compares nothing, or compares and is not"
                 );
             }

@@ -14,6 +14,9 @@
 //!               UUIDs     direction
 //! ```
 //!
+//! Each folder owns its part of the state. `state`, `request` and `admin` coordinate; `dispatch` connects the other
+//! folders to the resource, and describes how.
+//!
 //! Invariants (asserted by [`Resource::check`]): no overlapping writes are in flight; a write runs only in a hot
 //! extent; only the oldest epoch of the peer's writes runs; no reply is sent while the generation that it needs is not
 //! durable.
@@ -28,12 +31,14 @@ pub mod settings;
 mod admin;
 mod connection;
 mod disk;
+mod dispatch;
 mod index;
 mod invariants;
 mod lease;
 mod output;
 mod peer;
 mod random;
+mod range_locks;
 mod receiver;
 mod request;
 mod resync;
@@ -59,8 +64,6 @@ pub use split_brain::{divergence, snapshot};
 pub use state::known_generations::KnownGenerations;
 pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};
 
-use std::collections::VecDeque;
-
 use slab::Slab;
 
 use crate::model::ids::Ticket;
@@ -76,6 +79,7 @@ use crate::replica::lease::state::LeaseState;
 use crate::replica::output::Output;
 use crate::replica::peer::Peer;
 use crate::replica::random::Random;
+use crate::replica::range_locks::ReadyQueue;
 use crate::replica::receiver::state::ReceiverState;
 use crate::replica::request::state::RequestState;
 use crate::replica::resync::state::ResyncState;
@@ -101,8 +105,7 @@ pub struct Resource {
     pending: Slab<Ticketed>,
     commands: Commands,
     random: Random,
-    /// Owners whose range lock has been granted, with their volumes. They run at the end of the event.
-    ready: VecDeque<(VolumeIndex, Owner)>,
+    ready: ReadyQueue,
     out: Output,
     requests: RequestState,
     receiver: ReceiverState,
@@ -134,7 +137,7 @@ impl Resource {
             pending: Slab::new(),
             commands: Commands::default(),
             random: Random::new(settings.seed),
-            ready: VecDeque::new(),
+            ready: ReadyQueue::new(),
             out: Output::new(),
             requests: RequestState::default(),
             receiver: ReceiverState::default(),
@@ -260,7 +263,7 @@ impl Resource {
             Owner::ResyncRead(read) => self.start_source_read(read),
             Owner::ResyncPending(first) => self.send_resync_request(volume, first),
             Owner::Comparison(key) => self.continue_comparison(key),
-            Owner::Repair(key) => self.continue_run(key),
+            Owner::Repair(key) => self.continue_repair_run(key),
         }
     }
 

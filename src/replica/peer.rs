@@ -1,9 +1,11 @@
 //! The state of one peer, and of each volume with that peer. Each folder's part is a struct defined in that folder.
 
+use crate::model::ids::VolumeNumber;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::connection::digests::Digests;
 use crate::replica::connection::establish::Times;
 use crate::replica::connection::link::{Connection, Link};
+use crate::replica::connection::sender::Sender;
 use crate::replica::connection::state::{ConnectionAttempts, PeerVolumeConnection};
 use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
 use crate::replica::lease::state::PeerLease;
@@ -149,5 +151,47 @@ impl PeerCounters {
     pub(super) fn forget_connection(&mut self) {
         self.pending_acks = 0;
         self.unacked = 0;
+    }
+}
+
+/// A peer split, for one volume, into its services and the state of the sub-machines, which can then be borrowed at the
+/// same time.
+#[derive(Debug)]
+pub(super) struct PeerParts<'a> {
+    pub(super) settings: &'a PeerSettings,
+    pub(super) digests: &'a Digests,
+    pub(super) sender: Sender<'a>,
+    pub(super) receiver: &'a mut PeerReceiver,
+    pub(super) split_brain: &'a mut PeerSplitBrain,
+    pub(super) counters: &'a mut PeerCounters,
+    pub(super) handshake: &'a mut PeerVolumeHandshake,
+    pub(super) resync: &'a mut PeerVolumeResync,
+    pub(super) volume_receiver: &'a mut PeerVolumeReceiver,
+    pub(super) volume_split_brain: &'a mut PeerVolumeSplitBrain,
+    pub(super) verify: &'a mut PeerVolumeVerify,
+}
+
+impl Peer {
+    /// Splits the peer for the volume with this index and number. For `must_throttle`, see [`Sender`].
+    #[inline]
+    pub(super) fn parts(&mut self, volume: VolumeIndex, number: VolumeNumber, must_throttle: bool) -> PeerParts<'_> {
+        let at = &mut self.volumes[volume];
+        let link = match &mut self.connection {
+            Connection::Linked(link) => Some(&mut **link),
+            Connection::Off | Connection::Establishing(_) => None,
+        };
+        PeerParts {
+            settings: &self.settings,
+            digests: &self.digests,
+            sender: Sender { link, number, connection: &mut at.connection, must_throttle },
+            receiver: &mut self.receiver,
+            split_brain: &mut self.split_brain,
+            counters: &mut at.counters,
+            handshake: &mut at.handshake,
+            resync: &mut at.resync,
+            volume_receiver: &mut at.receiver,
+            volume_split_brain: &mut at.split_brain,
+            verify: &mut at.verify,
+        }
     }
 }

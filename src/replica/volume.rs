@@ -2,14 +2,19 @@
 
 use std::time::Duration;
 
+use slab::Slab;
+
 use crate::model::state::DiskState;
 use crate::model::time::{Instant, earlier};
 use crate::replica::disk::attached::Disk;
 use crate::replica::disk::checkpoints::Checkpoints;
+use crate::replica::disk::io::{LocalDisk, Ticketed};
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::Store;
+use crate::replica::index::VolumeIndex;
 use crate::replica::index::{PeerWriteKey, WriteKey};
+use crate::replica::range_locks::{RangeLocks, ReadyQueue};
 use crate::replica::receiver::state::VolumeReceiver;
 use crate::replica::request::conflicts::Conflicts;
 use crate::replica::request::state::VolumeRequests;
@@ -18,6 +23,7 @@ use crate::replica::split_brain::snapshot::Snapshots;
 use crate::replica::state::disk_record::RecordState;
 use crate::replica::state::tracking::VolumeGenerations;
 use crate::replica::verify::state::VolumeVerify;
+use crate::replica::verify::{ComparisonKey, RunKey};
 
 /// How often changed bitmap pages are written while nothing forces them.
 pub(super) const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,9 +39,9 @@ pub(super) enum Owner {
     /// A range that this resync target requests, identified by its first sector.
     ResyncPending(u64),
     /// A block that a verify compares.
-    Comparison(usize),
+    Comparison(ComparisonKey),
     /// A run of an online repair.
-    Repair(usize),
+    Repair(RunKey),
 }
 
 /// Counters for status; sectors and operations since the volume came up.
@@ -132,6 +138,53 @@ impl Volume {
     pub(super) fn after_superblock(&mut self, then: Then) {
         if let Some(disk) = &mut self.disk {
             disk.writer.after_superblock(then);
+        }
+    }
+}
+
+/// A volume split into its services and the state of the sub-machines, which can then be borrowed at the same time.
+#[derive(Debug)]
+pub(super) struct VolumeParts<'a> {
+    pub(super) disk: LocalDisk<'a>,
+    pub(super) locks: RangeLocks<'a>,
+    pub(super) snapshots: &'a mut Snapshots,
+    pub(super) backing: &'a mut Backing,
+    pub(super) requests: &'a mut VolumeRequests,
+    pub(super) receiver: &'a mut VolumeReceiver,
+    pub(super) generations: &'a mut VolumeGenerations,
+    pub(super) verify: &'a mut VolumeVerify,
+}
+
+impl Volume {
+    /// Splits the volume with this index. `pending` and `ready` are the resource's.
+    #[inline]
+    pub(super) fn parts<'a>(
+        &'a mut self,
+        volume: VolumeIndex,
+        pending: &'a mut Slab<Ticketed>,
+        ready: &'a mut ReadyQueue,
+    ) -> VolumeParts<'a> {
+        VolumeParts {
+            disk: LocalDisk {
+                volume,
+                settings: &self.settings,
+                state: self.disk_state,
+                sectors: self.device_sectors,
+                attached: &mut self.disk,
+                counters: &mut self.counters,
+                record: &mut self.record,
+                checkpoints: &mut self.checkpoints,
+                store: &mut self.store,
+                in_flight: &mut self.in_flight,
+                pending,
+            },
+            locks: RangeLocks { volume, conflicts: &mut self.conflicts, ready },
+            snapshots: &mut self.snapshots,
+            backing: &mut self.backing,
+            requests: &mut self.requests,
+            receiver: &mut self.receiver,
+            generations: &mut self.generations,
+            verify: &mut self.verify,
         }
     }
 }

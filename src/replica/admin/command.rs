@@ -18,7 +18,7 @@ use crate::replica::settings::Fencing;
 use crate::replica::state::peer_request::{Agreement, Leaving};
 use crate::replica::state::promotion::Promotion;
 use crate::replica::state::{Origin, View};
-use crate::replica::verify::Part;
+use crate::replica::verify::VerifyRange;
 use crate::wire::packet::UuidFlags;
 
 /// Admin commands that still await their reply.
@@ -102,7 +102,7 @@ impl Resource {
             Command::Invalidate { volume } => return self.invalidate(id, VolumeIndex(volume), false),
             Command::InvalidateRemote { volume } => return self.invalidate(id, VolumeIndex(volume), true),
             Command::Verify { volume, start, stop } => {
-                return self.verify(id, VolumeIndex(volume), Part { start, stop });
+                return self.verify(id, VolumeIndex(volume), VerifyRange { start, stop });
             }
             Command::Resize { volume, sectors, assume_peer_has_space, assume_clean } => {
                 return self.resize(id, VolumeIndex(volume), Wanted { sectors, assume_peer_has_space, assume_clean });

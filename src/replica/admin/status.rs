@@ -1,7 +1,6 @@
 //! Builds a resource's status and monitoring data from its state.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use crate::control::status::{
     Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus, VolumeStatus,
@@ -9,21 +8,16 @@ use crate::control::status::{
 use crate::control::vitals::{MAP_CELLS, Vitals, VolumeVitals};
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, BlockIndex};
+use crate::model::units::BlockIndex;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::resync::progress::{BLOCK_KIB, STALLED_AFTER, rate_kib};
 use crate::replica::resync::{Resync, Side};
 use crate::replica::settings::Fencing;
-use crate::replica::verify;
-use crate::replica::verify::Verify;
 use crate::wire::packet::ReplicationProtocol;
 
-/// The KiB that one bitmap bit covers.
-const BLOCK_KIB: u64 = BLOCK_BYTES / 1024;
 /// The data socket backlog above which the link is reported as congested: one request of the largest size.
 const CONGESTED_BYTES: u64 = 1 << 20;
-/// A resync counts as stalled if its oldest progress mark (of eight, at least three seconds apart) is older than this.
-const STALLED_AFTER: Duration = Duration::from_secs(180);
 
 /// The fields of a volume whose changes are reported to the cluster. Cheap enough to read after every event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +40,7 @@ impl Resource {
             sectors: volume.device_sectors,
             is_suspended: self.suspended,
             is_split_brain: self.split_brain(index.0).is_some(),
-            verified: self.peers.sole_peer().and_then(|peer| peer.volumes[index].verify.completed_at),
+            verified: self.peers.sole_peer().and_then(|peer| peer.volumes[index].verify.completed_at()),
         })
     }
 
@@ -83,7 +77,7 @@ impl Resource {
             verified_ago_s: self
                 .peers
                 .iter()
-                .find_map(|peer| peer.volumes[volume].verify.completed_at)
+                .find_map(|peer| peer.volumes[volume].verify.completed_at())
                 .map(|at| now.since(at).as_secs()),
             map: self.map(volume).unwrap_or_default(),
         };
@@ -193,7 +187,7 @@ impl Resource {
         let view = self.view(volume, peer);
         let state = &self.peers[peer].volumes[volume];
         let resyncing = (self.target_asked(volume, peer).0, self.served(volume, peer).0);
-        let (comparing, digesting) = self.open_comparisons(volume, peer);
+        let (comparing, digesting) = self.verify.open_comparisons(volume, peer);
         let answering = self.unserved(volume, peer) + self.unacknowledged_ranges(volume, peer) + digesting;
         PeerVolumeStatus {
             number: self.volumes[volume].settings.number.0,
@@ -214,8 +208,8 @@ impl Resource {
                 + resyncing.1
                 + comparing,
             unacked: state.counters.unacked + self.peer_reads(volume, peer) + answering,
-            sync: match (&state.resync.running, &state.verify.running) {
-                (_, Some(verify)) => Some(verify_status(now, verify)),
+            sync: match (&state.resync.running, state.verify.status(now)) {
+                (_, Some(verify)) => Some(verify),
                 // A resync whose source has gone Ahead makes no progress, so none is shown.
                 (Some(_), None) if view.conn == ConnectionState::Behind => None,
                 (Some(resync), None) => Some(self.sync_status(volume, peer, now, resync)),
@@ -252,32 +246,4 @@ impl Resource {
             same_kib: resync.same * BLOCK_KIB,
         }
     }
-}
-
-fn verify_status(now: Instant, verify: &Verify) -> SyncStatus {
-    let (total, left, done) = (verify.total(), verify.left(), verify.total() - verify.left());
-    let (since, before) = verify.marks.oldest();
-    let rate = if verify.marks.is_idle(now) { 0 } else { rate_kib(before.saturating_sub(left), now.since(since)) };
-    let elapsed = now.since(verify.started);
-    SyncStatus {
-        done_percent: if total == 0 { 100.0 } else { done as f64 * 100.0 / total as f64 },
-        total_kib: total * BLOCK_KIB,
-        left_kib: left * BLOCK_KIB,
-        rate_kib_per_s: rate,
-        average_kib_per_s: rate_kib(done, elapsed),
-        want_kib_per_s: match &verify.side {
-            verify::Side::Source(source) => Some(source.controller.want_kib_per_s()),
-            verify::Side::Target(_) => None,
-        },
-        seconds_left: (left * BLOCK_KIB).checked_div(rate),
-        stalled: now.since(since) > STALLED_AFTER,
-        elapsed_ms: elapsed.as_millis() as u64,
-        paused_ms: 0,
-        failed_kib: verify.skipped * BLOCK_KIB,
-        same_kib: 0,
-    }
-}
-
-fn rate_kib(blocks: u64, time: Duration) -> u64 {
-    (u128::from(blocks) * u128::from(BLOCK_KIB) * 1000 / time.as_millis().max(1)) as u64
 }

@@ -1,13 +1,9 @@
-//! Sends and dispatches the packet that only shimai nodes exchange (`wire::extension`).
+//! Dispatches the packet that only shimai nodes exchange (`wire::extension`).
 
-use bytes::Bytes;
-
-use super::link::Connection;
 use crate::model::ids::VolumeNumber;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
-use crate::replica::action::Action;
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::index::PeerIndex;
 use crate::wire::extension::{EXTENSION_VERSION_MIN, Extension};
 use crate::wire::framing::Features;
 
@@ -18,22 +14,6 @@ impl Resource {
     /// Whether the peer understands the packet.
     pub(in crate::replica) fn has_extension(&self, peer: PeerIndex) -> bool {
         self.has_feature(peer, Features::REPAIR) && self.version(peer) >= EXTENSION_VERSION_MIN
-    }
-
-    pub(in crate::replica) fn send_extension(&mut self, volume: VolumeIndex, peer: PeerIndex, message: &Extension) {
-        let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
-        let payload = message.encode(link.version, self.volumes[volume].settings.number, &mut self.out.heads);
-        let head = self.out.heads.split().freeze();
-        if link.data_queued == link.data_sent {
-            link.data_progress = self.out.now;
-        }
-        let bytes = (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
-        link.data_queued += bytes;
-        if matches!(message, Extension::Repair(..)) {
-            link.replies.push_back((link.data_queued, bytes));
-            link.reply_bytes += bytes;
-        }
-        self.out.actions.push(Action::Send { socket: link.data, head, payload });
     }
 
     /// Handles the packet whose body the data stream's reader has just retained.

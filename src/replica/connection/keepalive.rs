@@ -16,8 +16,7 @@ use crate::model::time::{Instant, earlier};
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::volume::Owner;
-use crate::wire::framing::{PROTOCOL_MIN, Stream};
-use crate::wire::packet::Packet;
+use crate::wire::framing::PROTOCOL_MIN;
 
 impl Resource {
     pub(in crate::replica) fn peer_deadline(&self, peer: PeerIndex) -> Option<Instant> {
@@ -26,7 +25,10 @@ impl Resource {
             Connection::Establishing(establish) => establish.next_deadline(),
             Connection::Linked(link) => {
                 let of_volume = |volume| {
-                    let copying = earlier(self.resync_deadline(volume, peer), self.verify_deadline(volume, peer));
+                    let copying = earlier(
+                        self.resync_deadline(volume, peer),
+                        self.peers[peer].volumes[volume].verify.next_tick(),
+                    );
                     earlier(copying, earlier(self.sparing_deadline(volume, peer), self.ahead_deadline(volume, peer)))
                 };
                 let link = [
@@ -107,8 +109,8 @@ impl Resource {
         let since = |owner| match owner {
             Owner::ResyncRead(read) => self.served_since(read, peer),
             Owner::ResyncPending(first) => self.asked_since(volume, peer, first),
-            Owner::Comparison(key) => self.compared_since(key, peer),
-            Owner::Repair(key) => self.run_awaited_since(key, peer),
+            Owner::Comparison(key) => self.verify.digest_awaited_since(key, peer),
+            Owner::Repair(key) => self.verify.run_awaited_since(key, peer),
             Owner::Write(_) | Owner::PeerWrite(_) | Owner::PeerRead(_) | Owner::ResyncWrite(_) => None,
         };
         let awaited = self.volumes[volume].conflicts.awaited();
@@ -168,16 +170,6 @@ impl Resource {
             link.ping_sent = Some(now);
             self.numbered_ping(peer);
         }
-    }
-
-    /// Sends a ping and returns its number. Once it is acknowledged ([`Self::is_answered`]), the peer has read all
-    /// earlier packets on the meta stream, and this node has read all that the peer sent there before the ack.
-    pub(in crate::replica) fn numbered_ping(&mut self, peer: PeerIndex) -> u64 {
-        let Some(link) = self.peers[peer].link_mut() else { return 0 };
-        link.pings += 1;
-        let number = link.pings;
-        self.send_connection(peer, Stream::Meta, &Packet::Ping);
-        number
     }
 
     /// True if the ping with this number has been acknowledged.

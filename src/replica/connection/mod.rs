@@ -10,6 +10,7 @@ pub(super) mod link;
 pub(super) mod nbd_port;
 pub(super) mod packet;
 pub(super) mod rejoin;
+pub(super) mod sender;
 pub(super) mod state;
 pub(super) mod sync_parameters;
 
@@ -294,54 +295,6 @@ impl Resource {
         }
     }
 
-    /// Queues a packet for a volume on the given stream.
-    pub(super) fn send(&mut self, peer: PeerIndex, stream: Stream, volume: VolumeIndex, packet: &Packet) {
-        let number = self.volumes.get(volume).map_or(VolumeNumber(0), |volume| volume.settings.number);
-        let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
-        let number = if link.version < 100 { VolumeNumber(0) } else { number };
-        let payload = packet.encode(link.version, link.features, number, &mut self.out.heads);
-        let head = self.out.heads.split().freeze();
-        let socket = if stream == Stream::Data { link.data } else { link.meta };
-        if stream == Stream::Data {
-            if link.data_queued == link.data_sent {
-                link.data_progress = self.out.now;
-            }
-            let bytes = (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
-            link.data_queued += bytes;
-            if matches!(
-                packet,
-                Packet::DataReply(_)
-                    | Packet::ResyncDataReply(_)
-                    | Packet::PackedResyncDataReply(_)
-                    | Packet::Checkpoint(_)
-            ) {
-                link.replies.push_back((link.data_queued, bytes));
-                link.reply_bytes += bytes;
-            }
-        } else {
-            link.meta_queued += head.len() as u64;
-        }
-        self.out.actions.push(Action::Send { socket, head, payload });
-        self.regulate(peer);
-    }
-
-    /// Queues a packet that belongs to the connection rather than to a volume.
-    pub(super) fn send_connection(&mut self, peer: PeerIndex, stream: Stream, packet: &Packet) {
-        let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
-        packet.encode(link.version, link.features, VolumeNumber(0), &mut self.out.heads);
-        let head = self.out.heads.split().freeze();
-        let socket = if stream == Stream::Data { link.data } else { link.meta };
-        if stream == Stream::Data {
-            if link.data_queued == link.data_sent {
-                link.data_progress = self.out.now;
-            }
-            link.data_queued += head.len() as u64;
-        } else {
-            link.meta_queued += head.len() as u64;
-        }
-        self.out.actions.push(Action::Send { socket, head, payload: None });
-    }
-
     /// Bytes queued on the data stream that the socket has not accepted yet.
     pub(super) fn backlog(&self, peer: PeerIndex) -> u64 {
         self.peers[peer].link().map_or(0, |link| link.data_queued - link.data_sent)
@@ -364,9 +317,15 @@ impl Resource {
     /// Pauses reading the data stream while too much received work waits, and resumes at half the limit. The backlog
     /// drains through the local disks alone, so two throttled nodes cannot deadlock.
     pub(super) fn regulate(&mut self, peer: PeerIndex) {
-        if self.peers[peer].link().is_none() {
-            return;
+        let stop = self.must_throttle(peer);
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.set_throttled(&mut self.out, stop);
         }
+    }
+
+    /// True if the data stream must not be read now.
+    pub(super) fn must_throttle(&self, peer: PeerIndex) -> bool {
+        let Some(link) = self.peers[peer].link() else { return false };
         let writes_max = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_BYTES;
         // Do not throttle while a source's writes wait for the resync UUID: that packet is behind them in the stream,
         // and writes for other volumes may be in a later epoch.
@@ -379,16 +338,8 @@ impl Resource {
         let (received, unwritten) =
             if wait_for_name { (0, 0) } else { (self.peers[peer].receiver.received_bytes, unwritten) };
         let loads = [(received, writes_max.max(RECEIVED_BYTES_MIN)), (unwritten, UNWRITTEN_MAX), (wishes, WISHES_MAX)];
-        let Some(link) = self.peers[peer].link_mut() else { return };
         let share = if link.throttled { 2 } else { 1 };
-        let (throttled, early) = (link.throttled, link.early.is_some());
-        let stop = early || loads.into_iter().any(|(load, most)| load > most / share) && !self.is_contested(peer);
-        let Some(link) = self.peers[peer].link_mut() else { return };
-        if stop != throttled {
-            link.throttled = stop;
-            let socket = link.data;
-            self.out.actions.push(Action::Throttle { socket, stop });
-        }
+        link.early.is_some() || loads.into_iter().any(|(load, most)| load > most / share) && !self.is_contested(peer)
     }
 
     pub(super) fn on_sent(&mut self, socket: SocketId, total: u64) {

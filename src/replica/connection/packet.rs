@@ -148,7 +148,7 @@ impl Resource {
             }
             Packet::ResyncWriteAck(ack) => self.on_write_in_sync(volume, peer, &ack),
             Packet::NegDataReply(ack) => self.on_data_refused(volume, peer, &ack),
-            Packet::NegResyncDataReply(ack) if self.verify_source(volume, peer).is_some() => {
+            Packet::NegResyncDataReply(ack) if self.peers[peer].volumes[volume].verify.is_source() => {
                 self.on_verify_refused(volume, peer, ack.sector, ack.bytes);
             }
             Packet::NegResyncDataReply(ack) => {

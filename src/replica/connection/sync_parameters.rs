@@ -109,9 +109,7 @@ impl Resource {
             if let Some(target) = state.resync.running.as_mut().and_then(crate::replica::resync::Resync::target) {
                 target.controller.adopt(own);
             }
-            if let Some(source) = state.verify.running.as_mut().and_then(crate::replica::verify::Verify::source) {
-                source.controller.adopt(own);
-            }
+            state.verify.set_rate(own);
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 let parameters = Packet::SyncParam(self.own_sync_parameters(volume, peer));
                 self.send(peer, Stream::Data, volume, &parameters);
@@ -128,9 +126,7 @@ impl Resource {
         if let Some(target) = state.resync.running.as_mut().and_then(crate::replica::resync::Resync::target) {
             target.controller.adopt(told);
         }
-        if let Some(source) = state.verify.running.as_mut().and_then(crate::replica::verify::Verify::source) {
-            source.controller.adopt(told);
-        }
+        state.verify.set_rate(told);
         let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
         let pace = format!(
             "resync-rate {}, c-plan-ahead {}, c-delay-target {}, c-fill-target {}s, c-max-rate {}",

@@ -24,12 +24,12 @@ use bytes::{Buf, BufMut, Bytes};
 
 pub use crate::bitmap::changes::{Changes, GRANULE_BYTES};
 use crate::control::refusal::StateRefusal;
-use crate::model::ids::{CheckpointId, Ticket};
+use crate::model::ids::CheckpointId;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::Resource;
-use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
+use crate::replica::action::{Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::attached::Disk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
@@ -76,7 +76,7 @@ impl Checkpoints {
         self.whole.values_mut().chain(self.fetching.as_mut().map(|(_, changes)| changes))
     }
 
-    fn mark(&mut self, bytes: &Range<u64>) {
+    pub(super) fn mark(&mut self, bytes: &Range<u64>) {
         self.all().for_each(|changes| changes.mark(bytes.clone()));
     }
 
@@ -191,25 +191,6 @@ impl Resource {
     pub fn kept_checkpoints(&self, volume: usize) -> Option<Bytes> {
         let volume = VolumeIndex(volume);
         self.volumes[volume].checkpoints.kept.clone()
-    }
-
-    /// Issues a disk operation and records the range that it changes. Every operation that changes data must go through
-    /// here.
-    pub(in crate::replica) fn ask_disk(&mut self, volume: VolumeIndex, ticket: Ticket, operation: DiskOperation) {
-        if let Some(bytes) = operation.changed_data() {
-            self.volumes[volume].checkpoints.mark(&bytes);
-            self.volumes[volume].record.note_write();
-            self.volumes[volume].store.contents.apply(bytes.start, &operation);
-        }
-        self.out.actions.push(Action::Disk { volume: volume.0, ticket, operation });
-    }
-
-    /// Marks a range (`None`: everything) as changed in all checkpoints. The disks may differ there without any write,
-    /// and the last backup may be from the bad disk.
-    pub(in crate::replica) fn doubt_backups(&mut self, volume: VolumeIndex, range: Option<SectorRange>) {
-        let state = &mut self.volumes[volume];
-        let all = 0..state.device_sectors * SECTOR_BYTES;
-        state.checkpoints.mark(&range.map_or(all, |range| range.start.byte()..range.end().byte()));
     }
 
     pub(in crate::replica) fn make_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {

@@ -1,14 +1,9 @@
-//! Dispatches disk completions by ticket, and applies local disk errors to the volume.
+//! Applies local disk errors to the volume.
 
-use bytes::Bytes;
-
-use crate::model::ids::Ticket;
-use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
-use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::Local;
@@ -32,83 +27,6 @@ impl Attempt {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
-        let pending = self.pending.remove(ticket.0 as usize).pending;
-        let volume = self.volume_of_pending(&pending);
-        let state = &mut self.volumes[volume];
-        state.in_flight -= 1;
-        if result.is_err() && !Mutant::CheckpointsSurviveFailedFlush.active() {
-            state.checkpoints.lose();
-        }
-        if let Some(disk) = state.disk.as_mut().filter(|_| result.is_err() && state.disk_state == DiskState::Failed) {
-            // No owner may be left to report whether this was a flush, and superblocks are still being written.
-            disk.writer.may_have_lost = true;
-        }
-        self.conclude(pending, result);
-        self.release_if_drained(volume);
-    }
-
-    /// Passes a disk operation's result to the code that issued it.
-    pub(in crate::replica) fn conclude(&mut self, pending: Pending, result: Result<Bytes, DiskError>) {
-        let done = result.as_ref().map(|_| ()).map_err(Clone::clone);
-        match pending {
-            Pending::Attach(volume) => self.on_attach_io(volume, result),
-            Pending::Superblock(volume) => self.on_metadata(volume, done, Self::on_superblock_written),
-            Pending::ActivityRecord(volume) => self.on_metadata(volume, done, Self::on_record_written),
-            Pending::Move(volume) => self.on_move_io(volume, result),
-            Pending::CleanClose(volume) => self.on_metadata(volume, done, Self::on_log_emptied),
-            Pending::BitmapPages(volume, pages) => {
-                self.on_metadata(volume, done, |resource, volume| resource.on_pages_written(volume, &pages));
-            }
-            Pending::LocalWrite(write) => self.on_local_write(write, done),
-            Pending::LocalFlush(volume, flush) => self.on_local_flush(volume, flush, done),
-            Pending::LocalRead(key) => self.on_local_read(key, result),
-            Pending::PeerWrite(write) => self.on_peer_written(write, done),
-            Pending::EpochFlush(volume, peer) => self.on_epoch_flushed(volume, peer, done),
-            Pending::ContestFlush(write) => self.on_contest_flushed(write, done),
-            Pending::PeerRead(read) => self.on_peer_read(read, result),
-            Pending::SourceRead(read) => self.on_source_read(read, result),
-            Pending::TargetWrite(write) => self.on_target_written(write, done),
-            Pending::TargetChecksum(volume, number, first) => self.on_target_checksum(volume, number, first, result),
-            Pending::TargetFlush(volume, peer, number) => self.on_target_flushed(volume, peer, number, done),
-            Pending::Comparison(key) => self.on_comparison_read(key, result),
-            Pending::Repair(key) => self.on_repair_io(key, result),
-            Pending::SnapshotRead { volume, number, first, end } => {
-                self.on_snapshot_read(volume, number, (first, end), result);
-            }
-            Pending::SnapshotFlush(volume, number) => self.on_snapshot_flushed(volume, number, done),
-            Pending::UndoRead(read, range) => self.on_undo_disk_read(read, range, result),
-            Pending::Abandoned(_) => {}
-        }
-    }
-
-    pub(in crate::replica) fn volume_of_pending(&self, pending: &Pending) -> VolumeIndex {
-        match pending {
-            Pending::Attach(volume)
-            | Pending::Superblock(volume)
-            | Pending::BitmapPages(volume, _)
-            | Pending::ActivityRecord(volume)
-            | Pending::CleanClose(volume)
-            | Pending::Move(volume)
-            | Pending::LocalFlush(volume, _)
-            | Pending::EpochFlush(volume, _)
-            | Pending::Abandoned(volume)
-            | Pending::TargetChecksum(volume, ..)
-            | Pending::TargetFlush(volume, ..)
-            | Pending::SnapshotRead { volume, .. }
-            | Pending::SnapshotFlush(volume, _) => *volume,
-            Pending::UndoRead(read, _) => self.split_brain.undo_reads[*read].volume,
-            Pending::LocalWrite(write) => self.requests.writes[*write].volume,
-            Pending::LocalRead(key) => self.read_volume(*key),
-            Pending::PeerWrite(write) | Pending::ContestFlush(write) => self.peer_write_volume(*write),
-            Pending::PeerRead(read) => self.peer_read_volume(*read),
-            Pending::SourceRead(read) => self.source_read_volume(*read),
-            Pending::TargetWrite(write) => self.target_write_volume(*write),
-            Pending::Comparison(key) => self.comparison_volume(*key),
-            Pending::Repair(key) => self.run_volume(*key),
-        }
-    }
-
     /// Runs `then` after a successful metadata write. A failed one fails the disk, regardless of `on-io-error`.
     pub(in crate::replica) fn on_metadata(
         &mut self,

@@ -6,6 +6,7 @@ pub mod checkpoints;
 pub(super) mod contents;
 pub(super) mod error;
 pub(super) mod io;
+mod marks;
 pub(super) mod metadata_move;
 pub(super) mod metadata_writer;
 pub(super) mod node_ids;

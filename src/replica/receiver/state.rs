@@ -52,6 +52,16 @@ impl PeerReceiver {
         }
     }
 
+    /// Adds a read that starts to `serving_bytes`.
+    pub(in crate::replica) fn begin_serving(&mut self, bytes: u64) {
+        self.serving_bytes += bytes;
+    }
+
+    /// Drops a volume's queued verify requests.
+    pub(in crate::replica) fn drop_verify_requests(&mut self, volume: VolumeIndex) {
+        self.read_queue.retain(|(of, read)| *of != volume || !read.is_for_verify());
+    }
+
     /// Subtracts a finished read from `serving_bytes`.
     pub(in crate::replica) fn count_served(&mut self, bytes: u64) {
         self.serving_bytes = self.serving_bytes.saturating_sub(bytes);

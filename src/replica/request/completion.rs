@@ -243,12 +243,6 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn release_interval(&mut self, volume: VolumeIndex, held: super::conflicts::Held) {
-        let mut ready = Vec::new();
-        self.volumes[volume].conflicts.release(held, &mut ready);
-        self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
-    }
-
     /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
     pub(in crate::replica) fn retire(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };

@@ -437,27 +437,10 @@ impl Resource {
         self.disk_operation(volume, Pending::LocalWrite(write), operation);
     }
 
-    /// Issues a disk operation. One that would overwrite data that the undo snapshot has not saved yet is held back.
-    pub(super) fn disk_operation(&mut self, volume: VolumeIndex, pending: Pending, operation: DiskOperation) {
-        let ticket = self.ticket(pending);
-        self.volumes[volume].in_flight += 1;
-        if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
-            self.ask_disk(volume, ticket, operation);
-        } else {
-            self.pending[ticket.0 as usize].since = None;
-            self.out.needs_another_pass = true;
-        }
-    }
-
     /// Marks a range out of sync in every bitmap slot, including unassigned ones. Returns the number of newly set bits.
     pub(super) fn mark_out_of_sync(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
         self.spoil_resync_writes(volume, range);
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return 0 };
-        let (first, end) = range.blocks_touched();
-        let before: u64 = (0..disk.bitmap.slots()).map(|slot| disk.bitmap.count(slot)).sum();
-        disk.bitmap.set_everywhere(first, end, None);
-        let after: u64 = (0..disk.bitmap.slots()).map(|slot| disk.bitmap.count(slot)).sum();
-        after - before
+        self.local_disk(volume).set_bits_in_all_slots(range)
     }
 
     /// Marks a replicated write in the other bitmap slots, which no peer owns yet.

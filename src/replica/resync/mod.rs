@@ -173,37 +173,6 @@ impl Resync {
 }
 
 impl Resource {
-    /// The number of blocks out of sync with a peer.
-    pub(super) fn bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        let node = self.peers[peer].settings.node_id.index();
-        self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.bitmap.count(disk.slot(node)))
-    }
-
-    /// Clears the bits of all blocks that an in-sync range covers completely.
-    pub(super) fn clear_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        let node = self.peers[peer].settings.node_id.index();
-        let device = self.volumes[volume].device_sectors;
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        let slot = disk.slot(node);
-        let (first, end) = range.blocks_covered(device);
-        disk.bitmap.clear_range(slot, first, end);
-        let left = disk.bitmap.count(slot);
-        let now = self.out.now;
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
-            resync.marks.note(now, left);
-        }
-    }
-
-    /// Marks every block that the range touches as out of sync with one peer.
-    pub(super) fn set_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        let node = self.peers[peer].settings.node_id.index();
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            let slot = disk.slot(node);
-            let (first, end) = range.blocks_touched();
-            disk.bitmap.set_range(slot, first, end);
-        }
-    }
-
     /// Updates the pause accounting after a state change, and restarts the ticks of a resumed target.
     pub(super) fn pause_changed(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         use ConnectionState as C;
@@ -332,16 +301,6 @@ impl Resource {
             let asked = std::mem::take(&mut target.asked);
             asked.into_values().for_each(|asked| self.release_interval(volume, asked.held));
             self.give_up_target_writes(volume);
-        }
-    }
-
-    /// Marks the whole volume out of sync, for a full resync without a bitmap exchange.
-    pub(super) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.doubt_backups(volume, None);
-        let node = self.peers[peer].settings.node_id.index();
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            let slot = disk.slot(node);
-            disk.bitmap.set_all(slot);
         }
     }
 

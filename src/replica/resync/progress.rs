@@ -5,11 +5,21 @@
 use std::time::Duration;
 
 use crate::model::time::Instant;
+use crate::model::units::BLOCK_BYTES;
 
 /// The number of marks kept.
 const MARKS: usize = 8;
 /// The minimum time between two marks.
 const APART: Duration = Duration::from_secs(3);
+/// The KiB that one bitmap bit covers.
+pub(in crate::replica) const BLOCK_KIB: u64 = BLOCK_BYTES / 1024;
+/// A resync counts as stalled if its oldest progress mark (of eight, at least three seconds apart) is older than this.
+pub(in crate::replica) const STALLED_AFTER: Duration = Duration::from_secs(180);
+
+/// The rate in KiB/s at which `blocks` were processed in `time`.
+pub(in crate::replica) fn rate_kib(blocks: u64, time: Duration) -> u64 {
+    (u128::from(blocks) * u128::from(BLOCK_KIB) * 1000 / time.as_millis().max(1)) as u64
+}
 
 /// A ring of progress marks, each a time and the number of blocks left then.
 #[derive(Debug)]

@@ -5,10 +5,32 @@
 
 use std::time::Duration;
 
+use crate::model::time::Instant;
+use crate::replica::peer::PeerCounters;
 use crate::replica::settings::ResyncSettings;
 
 /// The interval between two runs of the controller.
 pub(in crate::replica) const TICK: Duration = Duration::from_millis(100);
+
+/// The application I/O per tick, in sectors, above which the resync is throttled to its minimum rate.
+const BUSY_SECTORS: u64 = 64;
+
+/// True if background I/O must be throttled: applications keep the disk busy, and it runs above `c-min-rate`. Call it
+/// once per tick. The rate is computed from the blocks `left` now and at `mark`.
+pub(in crate::replica) fn must_throttle(
+    settings: &ResyncSettings,
+    counters: &mut PeerCounters,
+    now: Instant,
+    mark: (Instant, u64),
+    left: u64,
+) -> bool {
+    let least = u64::from(settings.min_rate_kib);
+    let sectors = std::mem::take(&mut counters.application_sectors);
+    let (since, before) = mark;
+    let millis = now.since(since).as_millis().max(1) as u64;
+    let rate_kib = before.saturating_sub(left) * 4 * 1000 / millis;
+    least > 0 && sectors > BUSY_SECTORS && rate_kib > least
+}
 
 /// Converts a rate in KiB/s to sectors per tick: 2 sectors per KiB, ten ticks per second.
 const fn sectors_per_tick(rate_kib: u32) -> i64 {

@@ -421,23 +421,6 @@ impl Resource {
         }
     }
 
-    /// True if the owner has been granted its range and waits in `ready`.
-    pub(in crate::replica) fn is_ready_to_run(&self, volume: VolumeIndex, owner: Owner) -> bool {
-        self.ready.contains(&(volume, owner))
-    }
-
-    pub(in crate::replica) fn block_ack(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        range: SectorRange,
-        block_id: BlockId,
-    ) -> BlockAck {
-        let at = &mut self.peers[peer].volumes[volume];
-        at.connection.sequence = at.connection.sequence.wrapping_add(1);
-        BlockAck { sector: range.start, block_id, bytes: range.bytes() as u32, sequence: at.connection.sequence }
-    }
-
     /// The `data-integrity-alg` digest for an outgoing payload. Empty if the connection uses none.
     pub(in crate::replica) fn integrity_digest(&self, peer: PeerIndex, payload: &Bytes) -> Bytes {
         let version = self.version(peer);

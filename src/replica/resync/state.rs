@@ -53,6 +53,13 @@ pub(in crate::replica) struct PeerVolumeResync {
 }
 
 impl PeerVolumeResync {
+    /// Records the number of blocks left, if a resync is running.
+    pub(in crate::replica) fn note_progress(&mut self, now: Instant, left: u64) {
+        if let Some(resync) = &mut self.running {
+            resync.marks.note(now, left);
+        }
+    }
+
     /// Resets the state that belongs to one connection.
     pub(in crate::replica) fn forget_connection(&mut self) {
         self.source_bitmap = None;

@@ -36,8 +36,6 @@ use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
 
 /// The largest resync request, in sectors: what kernel DRBD reads in one piece.
 const ASK_SECTORS_MAX: u64 = 256;
-/// The application I/O per tick, in sectors, above which the resync is throttled to its minimum rate.
-const BUSY_SECTORS: u64 = 64;
 
 /// A write of resync data on the target.
 #[derive(Debug)]
@@ -191,24 +189,9 @@ impl Resource {
     pub(in crate::replica) fn is_busy_with_applications(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let left = self.bits_left(volume, peer);
         let mark = self.peers[peer].volumes[volume].resync.running.as_ref().map(|resync| resync.marks.recent());
-        mark.is_some_and(|mark| self.must_spare_applications(volume, peer, mark, left))
-    }
-
-    /// Like `is_busy_with_applications`, for any background I/O. Call it once per tick. The rate is computed from the
-    /// blocks `left` now and at `mark`.
-    pub(in crate::replica) fn must_spare_applications(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        mark: (Instant, u64),
-        left: u64,
-    ) -> bool {
-        let least = u64::from(self.volumes[volume].settings.resync.min_rate_kib);
-        let sectors = std::mem::take(&mut self.peers[peer].volumes[volume].counters.application_sectors);
-        let (since, before) = mark;
-        let millis = self.out.now.since(since).as_millis().max(1) as u64;
-        let rate_kib = before.saturating_sub(left) * 4 * 1000 / millis;
-        least > 0 && sectors > BUSY_SECTORS && rate_kib > least
+        let (settings, counters) =
+            (&self.volumes[volume].settings.resync, &mut self.peers[peer].volumes[volume].counters);
+        mark.is_some_and(|mark| super::rate::must_throttle(settings, counters, self.out.now, mark, left))
     }
 
     fn ask(&mut self, volume: VolumeIndex, peer: PeerIndex, mut budget: u64, most: u64) {

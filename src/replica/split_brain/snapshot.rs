@@ -232,6 +232,11 @@ pub(in crate::replica) struct Snapshots {
 }
 
 impl Snapshots {
+    /// True if a finished snapshot saves each block before its first change.
+    pub(in crate::replica) fn has_live(&self) -> bool {
+        self.live.is_some()
+    }
+
     /// Makes new snapshots get numbers above `number`.
     pub(in crate::replica) fn skip_to(&mut self, number: u64) {
         self.last = self.last.max(number);
@@ -426,7 +431,7 @@ impl Resource {
         let held = making.held.len();
         let is_awaited = match online {
             None => conn == ConnectionState::WfBitMapT,
-            Some(Online::Repair) => self.volumes[volume].verify.repair.is_saving(),
+            Some(Online::Repair) => self.volumes[volume].verify.awaits_snapshot(),
             Some(Online::Resync) => matches!(conn, ConnectionState::WfSyncUuid | ConnectionState::Behind),
         };
         if !self.volumes[volume].has_disk() || !is_awaited {
@@ -452,7 +457,7 @@ impl Resource {
             Pending::LocalWrite(write) => self.requests.writes[*write].volume == volume,
             Pending::PeerWrite(write) => self.peer_write_volume(*write) == volume,
             Pending::TargetWrite(write) => self.target_write_volume(*write) == volume,
-            Pending::Repair(run) => self.run_volume(*run) == volume,
+            Pending::Repair(run) => self.verify.run_volume(*run) == volume,
             _ => false,
         });
         writes.count()
@@ -513,7 +518,7 @@ impl Resource {
     /// Begins writes that were held, unless the volume's present snapshot must hold them too.
     fn resubmit_held(&mut self, volume: VolumeIndex, held: impl IntoIterator<Item = (Ticket, DiskOperation)>) {
         for (ticket, operation) in held {
-            if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
+            if let Some(operation) = self.volumes[volume].snapshots.hold_for_snapshot(ticket, operation) {
                 self.begin_held(volume, ticket, operation);
             }
         }

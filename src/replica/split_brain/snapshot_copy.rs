@@ -25,11 +25,11 @@ use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
 use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, Sector, SectorRange};
 use crate::model::zeroes::is_zero;
+use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation, LogLevel};
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::VolumeIndex;
-use crate::replica::{Resource, volume};
 
 /// The most blocks read and saved in one operation: 256 KiB.
 pub(in crate::replica) const RUN_BLOCKS_MAX: u64 = 64;
@@ -182,34 +182,6 @@ fn overwritten(operation: &DiskOperation) -> Option<(u64, u64)> {
     Some((first.0, end.0))
 }
 
-impl volume::Volume {
-    /// Holds back an operation that would overwrite unsaved snapshot data. Returns the operation if it may start now.
-    pub(in crate::replica) fn hold_for_snapshot(
-        &mut self,
-        ticket: Ticket,
-        operation: DiskOperation,
-    ) -> Option<DiskOperation> {
-        let Some((first, end)) = overwritten(&operation) else { return Some(operation) };
-        if let Some(held) = self.snapshots.held_until_sealed() {
-            held.push((ticket, operation));
-            return None;
-        }
-        if let Some((_, held)) = self.snapshots.over.as_mut() {
-            held.push((ticket, operation));
-            return None;
-        }
-        let Some(live) = self.snapshots.live.as_mut().filter(|_| !Mutant::OverwriteWithoutSnapshot.active()) else {
-            return Some(operation);
-        };
-        if live.copies.has_all(first, end) {
-            return Some(operation);
-        }
-        live.copies.ask(first, end);
-        live.held.push(Held { ticket, operation, first, end, unchanged: Vec::new() });
-        None
-    }
-}
-
 impl Resource {
     /// Starts queued reads of old block contents, up to the in-flight limit.
     pub(in crate::replica) fn pump_copies(&mut self, volume: VolumeIndex) {
@@ -325,7 +297,7 @@ impl Resource {
     /// Submits a held operation to the disk and starts its `disk-timeout`.
     pub(in crate::replica) fn begin_held(&mut self, volume: VolumeIndex, ticket: Ticket, operation: DiskOperation) {
         self.pending[ticket.0 as usize].since = Some(self.out.now);
-        self.ask_disk(volume, ticket, operation);
+        self.issue_disk_operation(volume, ticket, operation);
     }
 
     fn fail_held(&mut self, volume: VolumeIndex, first: u64, end: u64, error: &DiskError) {
@@ -334,5 +306,33 @@ impl Resource {
         for held in failed {
             self.on_disk(held.ticket, Err(error.clone()));
         }
+    }
+}
+
+impl super::snapshot::Snapshots {
+    /// Holds back an operation that would overwrite unsaved snapshot data. Returns the operation if it may start now.
+    pub(in crate::replica) fn hold_for_snapshot(
+        &mut self,
+        ticket: Ticket,
+        operation: DiskOperation,
+    ) -> Option<DiskOperation> {
+        let Some((first, end)) = overwritten(&operation) else { return Some(operation) };
+        if let Some(held) = self.held_until_sealed() {
+            held.push((ticket, operation));
+            return None;
+        }
+        if let Some((_, held)) = self.over.as_mut() {
+            held.push((ticket, operation));
+            return None;
+        }
+        let Some(live) = self.live.as_mut().filter(|_| !Mutant::OverwriteWithoutSnapshot.active()) else {
+            return Some(operation);
+        };
+        if live.copies.has_all(first, end) {
+            return Some(operation);
+        }
+        live.copies.ask(first, end);
+        live.held.push(Held { ticket, operation, first, end, unchanged: Vec::new() });
+        None
     }
 }

@@ -470,7 +470,7 @@ impl Resource {
             Outcome::NoSync | Outcome::Refuse(_) => (ConnectionState::Connected, false),
         };
         if full {
-            self.doubt_backups(volume, None);
+            self.local_disk(volume).mark_in_checkpoints(None);
         }
         let node = self.peers[peer].settings.node_id.index();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {

@@ -17,8 +17,10 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::disk::io::LocalDisk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::cluster_handshake::Precedence;
+use crate::replica::output::Output;
 use crate::replica::verify::is_verify;
 use crate::wire::extension::{Extension, RecordMessage};
 
@@ -80,6 +82,31 @@ impl RecordExchange {
     }
 }
 
+impl LocalDisk<'_> {
+    /// Changes the disk record, and has the superblock written if that made a difference.
+    pub(in crate::replica) fn update_record(&mut self, out: &mut Output, change: impl FnOnce(&mut DiskRecord)) {
+        let before = self.record.record;
+        change(&mut self.record.record);
+        if self.record.record != before {
+            self.write_record(out);
+        }
+    }
+
+    /// Has the superblock written for the sake of the disk record.
+    pub(in crate::replica) fn write_record(&mut self, out: &mut Output) {
+        if let Some(version) = self.usable().map(|disk| disk.writer.record_changed()) {
+            self.record.version = version;
+            out.needs_another_pass = true;
+        }
+    }
+
+    /// False while a change of the disk record is on its way to the disk.
+    pub(in crate::replica) fn is_record_durable(&self) -> bool {
+        let usable = self.attached.as_ref().filter(|_| self.state >= DiskState::Negotiating);
+        usable.is_none_or(|disk| disk.writer.is_durable(self.record.version))
+    }
+}
+
 impl Resource {
     /// The attach has chosen a superblock: takes its record, or creates one.
     pub(in crate::replica) fn load_disk_record(&mut self, volume: VolumeIndex, device_bytes: u64) {
@@ -100,26 +127,8 @@ impl Resource {
 
     /// Changes the record, and has the superblock written if that made a difference.
     pub(in crate::replica) fn update_disk_record(&mut self, volume: VolumeIndex, change: impl FnOnce(&mut DiskRecord)) {
-        let before = self.volumes[volume].record.record;
-        change(&mut self.volumes[volume].record.record);
-        if self.volumes[volume].record.record != before {
-            self.write_disk_record(volume);
-        }
-    }
-
-    /// Has the superblock written for the sake of the record.
-    pub(in crate::replica) fn write_disk_record(&mut self, volume: VolumeIndex) {
-        let state = &mut self.volumes[volume];
-        if let Some(version) = state.usable_disk().map(|disk| disk.writer.record_changed()) {
-            state.record.version = version;
-            self.out.needs_another_pass = true;
-        }
-    }
-
-    /// False while a change of the record is on its way to the disk.
-    pub(in crate::replica) fn is_disk_record_durable(&self, volume: VolumeIndex) -> bool {
-        let state = &self.volumes[volume];
-        state.disk.as_ref().filter(|_| state.has_disk()).is_none_or(|disk| disk.writer.is_durable(state.record.version))
+        let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+        disk.update_record(&mut self.out, change);
     }
 
     /// Sends the record for the peer to compare. Precedes every P_UUIDS.

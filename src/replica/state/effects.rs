@@ -10,7 +10,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::verify::is_verify;
+use crate::replica::verify::{is_verify, may_stop_early};
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
@@ -243,7 +243,8 @@ impl Resource {
                 || (old.disk == DiskState::UpToDate && new.disk == DiskState::Inconsistent));
         let handshake_decided = old.conn < ConnectionState::Connected;
         let pause = (old.user_isp, old.aftr_isp) != (new.user_isp, new.aftr_isp);
-        let verified = old.conn == ConnectionState::VerifyS && old.conn != new.conn && self.may_stop_early(peer);
+        let verified =
+            old.conn == ConnectionState::VerifyS && old.conn != new.conn && may_stop_early(self.version(peer));
         let pulled_ahead = old.conn != new.conn && new.conn == ConnectionState::Ahead;
         if disk_went || handshake_decided || pause || verified || pulled_ahead || old.role != new.role {
             self.send_state(volume, peer);

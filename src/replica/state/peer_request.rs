@@ -16,7 +16,7 @@ use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
-use crate::replica::verify::Part;
+use crate::replica::verify::VerifyRange;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, StateChange};
 
@@ -43,7 +43,7 @@ pub(in crate::replica) enum Agreement {
     Disconnect(CommandId, Leaving),
     Invalidate(CommandId),
     InvalidateRemote(CommandId),
-    Verify(CommandId, Part),
+    Verify(CommandId, VerifyRange),
 }
 
 impl Agreement {
@@ -312,7 +312,10 @@ impl Resource {
             // Applications here would go on with data that is older than what they have written.
             return StateRefusal::NoUpToDateDisk.number();
         }
-        if change.mask.conn() != 0 && new.conn == ConnectionState::VerifyT && self.is_answering_verify(volume, peer) {
+        if change.mask.conn() != 0
+            && new.conn == ConnectionState::VerifyT
+            && self.peers[peer].volumes[volume].verify.has_served_request()
+        {
             // The source has ended its last verify and this node has not yet. That end would drop the new verify's requests.
             return StateRefusal::InTransientState.number();
         }
@@ -354,7 +357,7 @@ impl Resource {
             // The rules have just allowed this state, so both disks exist.
             let _ = self.start_full_sync(volume, peer, conn);
         }
-        if conn == ConnectionState::VerifyT && self.peers[peer].volumes[volume].verify.running.is_none() {
+        if conn == ConnectionState::VerifyT && !self.peers[peer].volumes[volume].verify.is_running() {
             self.become_verify_target(volume, peer);
         }
     }

@@ -3,14 +3,12 @@
 
 use bytes::Bytes;
 
-use super::Verdict;
+use super::context::{Context, Outcome};
+use super::state::VerifyState;
+use super::{ComparisonKey, Verdict, Verifier};
 use crate::model::time::Instant;
 use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::Owner;
@@ -19,18 +17,18 @@ use crate::wire::packet::{BlockId, BlockRequest, Packet};
 
 /// One block being verified or, on the target, one requested range.
 #[derive(Debug)]
-pub(in crate::replica) struct Comparison {
+pub(super) struct Comparison {
     volume: VolumeIndex,
     peer: PeerIndex,
     range: SectorRange,
-    held: Option<Held>,
+    held: Held,
     stage: Stage,
     /// True on the verify target, which sends its digest to the peer.
-    is_answer: bool,
+    is_reply: bool,
     /// The peer's digest, once the source has it.
-    theirs: Bytes,
+    peer_digest: Bytes,
     /// True if the verify that started this comparison has ended.
-    abandoned: bool,
+    is_abandoned: bool,
 }
 
 /// The progress of a `Comparison`.
@@ -39,7 +37,7 @@ enum Stage {
     /// The source waits for overlapping local writes before it sends the request.
     Waiting,
     /// The source has waited for the peer's digest since this time.
-    Asked(Instant),
+    Requested(Instant),
     /// The local block will be read once no conflicting I/O remains.
     Due,
     /// The local block is being read.
@@ -48,157 +46,154 @@ enum Stage {
 
 impl Comparison {
     /// True if the request is not sent yet because it waits for a local write.
-    pub(in crate::replica) fn is_unasked(&self) -> bool {
+    pub(super) fn is_unsent(&self) -> bool {
         self.stage == Stage::Waiting
+    }
+
+    /// The range, if the request is sent and awaits the peer's digest.
+    pub(super) fn requested_range(&self) -> Option<SectorRange> {
+        matches!(self.stage, Stage::Requested(_)).then_some(self.range)
+    }
+
+    /// True if it belongs to the running verify of this volume with this peer.
+    fn is_open(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        self.volume == volume && self.peer == peer && !self.is_abandoned
     }
 }
 
-impl Resource {
+impl VerifyState {
+    pub(in crate::replica) fn comparison_volume(&self, key: ComparisonKey) -> VolumeIndex {
+        self.comparisons[key].volume
+    }
+
+    pub(in crate::replica) fn comparison_peer(&self, key: ComparisonKey) -> PeerIndex {
+        self.comparisons[key].peer
+    }
+
+    /// The time since which this comparison has waited for `peer`'s digest, if it does.
+    pub(in crate::replica) fn digest_awaited_since(&self, key: ComparisonKey, peer: PeerIndex) -> Option<Instant> {
+        match self.comparisons[key] {
+            Comparison { stage: Stage::Requested(since), peer: awaited, .. } if awaited == peer => Some(since),
+            _ => None,
+        }
+    }
+
+    /// The number of open verify requests: those sent to the peer, and those received from it.
+    pub(in crate::replica) fn open_comparisons(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
+        let open = self.comparisons.iter().map(|(_, state)| state).filter(|state| state.is_open(volume, peer));
+        open.fold((0, 0), |(sent, received), state| {
+            (sent + u64::from(state.requested_range().is_some()), received + u64::from(state.is_reply))
+        })
+    }
+}
+
+impl Verifier<'_> {
     /// Starts verifying a block on the source and returns the comparison's key. New application writes to the range
     /// wait. The request is sent once earlier ones finish.
-    pub(in crate::replica) fn begin_comparison(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        range: SectorRange,
-    ) -> usize {
-        self.insert_comparison(volume, peer, range, false)
+    pub(super) fn begin_comparison(&mut self, context: &mut Context<'_>, range: SectorRange) -> ComparisonKey {
+        self.insert_comparison(context, range, false)
     }
 
     /// Starts serving a digest request on the verify target.
-    pub(in crate::replica) fn begin_answer(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        self.peers[peer].receiver.serving_bytes += range.bytes();
-        self.insert_comparison(volume, peer, range, true);
+    pub(super) fn begin_reply(&mut self, context: &mut Context<'_>, range: SectorRange) {
+        context.receiver.begin_serving(range.bytes());
+        self.insert_comparison(context, range, true);
     }
 
-    fn insert_comparison(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        range: SectorRange,
-        is_answer: bool,
-    ) -> usize {
+    fn insert_comparison(&mut self, context: &mut Context<'_>, range: SectorRange, is_reply: bool) -> ComparisonKey {
         let (stage, kind) =
-            if is_answer { (Stage::Due, Kind::ResyncRead) } else { (Stage::Waiting, Kind::ResyncPending) };
-        let (theirs, abandoned) = (Bytes::new(), false);
-        let comparison = Comparison { volume, peer, range, held: None, stage, is_answer, theirs, abandoned };
-        let key = self.verify.comparisons.insert(comparison);
-        let (held, now) = self.volumes[volume].conflicts.hold(range, kind, Owner::Comparison(key));
-        self.verify.comparisons[key].held = Some(held);
-        if now {
-            self.continue_comparison(key);
+            if is_reply { (Stage::Due, Kind::ResyncRead) } else { (Stage::Waiting, Kind::ResyncPending) };
+        let key = self.comparisons.vacant_key();
+        let (held, is_granted) = context.locks.hold(range, kind, Owner::Comparison(key));
+        let (volume, peer, peer_digest) = (context.disk.volume, context.peer, Bytes::new());
+        self.comparisons.insert(Comparison {
+            volume,
+            peer,
+            range,
+            held,
+            stage,
+            is_reply,
+            peer_digest,
+            is_abandoned: false,
+        });
+        if is_granted {
+            self.continue_comparison(context, key);
         }
         key
     }
 
     /// Handles the peer's digest. The local read runs after the peer's earlier writes and before its later ones.
-    pub(in crate::replica) fn compare_with(&mut self, key: usize, theirs: Bytes) {
-        let state = &mut self.verify.comparisons[key];
-        (state.stage, state.theirs) = (Stage::Due, theirs);
-        let (volume, held) = (state.volume, state.held.expect("held from its beginning to its end"));
-        if self.volumes[volume].conflicts.turn(held, Owner::Comparison(key)) {
-            self.continue_comparison(key);
-        }
-    }
-
-    /// The comparison's range, if its request is sent and awaits the peer's digest.
-    pub(in crate::replica) fn asked_range(&self, key: usize) -> Option<SectorRange> {
-        let state = &self.verify.comparisons[key];
-        matches!(state.stage, Stage::Asked(_)).then_some(state.range)
-    }
-
-    /// The time since which this comparison has waited for `peer`'s digest, if it does.
-    pub(in crate::replica) fn compared_since(&self, key: usize, peer: PeerIndex) -> Option<Instant> {
-        match &self.verify.comparisons[key] {
-            Comparison { stage: Stage::Asked(since), peer: asked, .. } if *asked == peer => Some(*since),
-            _ => None,
+    pub(super) fn compare_with(&mut self, context: &mut Context<'_>, key: ComparisonKey, digest: Bytes) {
+        let state = &mut self.comparisons[key];
+        (state.stage, state.peer_digest) = (Stage::Due, digest);
+        if context.locks.turn(state.held, Owner::Comparison(key)) {
+            self.continue_comparison(context, key);
         }
     }
 
     /// Sends the request or starts the local read, once no conflicting I/O remains.
-    pub(in crate::replica) fn continue_comparison(&mut self, key: usize) {
-        let state = &mut self.verify.comparisons[key];
-        let (volume, peer, range) = (state.volume, state.peer, state.range);
-        if state.abandoned {
-            return self.forget_comparison(key);
+    pub(in crate::replica) fn continue_comparison(&mut self, context: &mut Context<'_>, key: ComparisonKey) {
+        let state = &mut self.comparisons[key];
+        if state.is_abandoned {
+            self.remove_comparison(context, key);
+        } else if state.stage == Stage::Waiting {
+            state.stage = Stage::Requested(context.out.now);
+            context.sender.send(context.out, Stream::Data, &Packet::OnlineVerifyRequest(request_for(state.range)));
+        } else {
+            state.stage = Stage::Reading;
+            context.disk.read(context.out, Pending::Comparison(key), state.range);
         }
-        if state.stage == Stage::Waiting {
-            state.stage = Stage::Asked(self.out.now);
-            let packet = Packet::OnlineVerifyRequest(request_for(range));
-            return self.send(peer, Stream::Data, volume, &packet);
-        }
-        state.stage = Stage::Reading;
-        self.volumes[volume].counters.sectors_read += range.sectors;
-        let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
-        self.disk_operation(volume, Pending::Comparison(key), operation);
     }
 
-    /// Handles the local read: the target sends its digest, the source compares. An unreadable block counts as
+    /// Handles the local read: the target sends its digest, the source compares. An unreadable block (`None`) counts as
     /// different.
-    pub(in crate::replica) fn on_comparison_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
-        let state = &mut self.verify.comparisons[key];
-        let (volume, peer, range, theirs) = (state.volume, state.peer, state.range, std::mem::take(&mut state.theirs));
-        let (is_answer, abandoned) = (state.is_answer, state.abandoned);
-        self.forget_comparison(key);
-        if !abandoned && let Some(algorithm) = self.verify_algorithm(peer) {
-            let own = result.as_ref().ok().map(|own| algorithm.digest(own));
-            if is_answer {
-                // After a read error, send an all-zero digest, which matches no real data.
-                let digest = own.unwrap_or_else(|| Bytes::from(vec![0; algorithm.bytes()]));
-                let packet = Packet::OnlineVerifyReply { request: request_for(range), digest };
-                self.send(peer, Stream::Data, volume, &packet);
-            } else {
-                let verdict = if own == Some(theirs) { Verdict::Same } else { Verdict::Differs };
-                self.on_compared(volume, peer, range, verdict);
-            }
+    pub(in crate::replica) fn on_read(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ComparisonKey,
+        contents: Option<&Bytes>,
+    ) -> Outcome {
+        let Comparison { range, is_reply, peer_digest, is_abandoned, .. } = self.remove_comparison(context, key);
+        let Some(algorithm) = context.facts.algorithm(context.peer_settings).filter(|_| !is_abandoned) else {
+            return Outcome::Continue;
+        };
+        let own = contents.map(|own| algorithm.digest(own));
+        if !is_reply {
+            let verdict = if own == Some(peer_digest) { Verdict::Same } else { Verdict::Differs };
+            return self.on_compared(context, range, verdict);
         }
-        if let Err(error) = result {
-            self.on_data_error(volume, &error, Attempt::Read);
-        }
-    }
-
-    pub(in crate::replica) fn comparison_volume(&self, key: usize) -> VolumeIndex {
-        self.verify.comparisons[key].volume
-    }
-
-    /// The number of open verify requests: those sent to the peer, and those received from it.
-    pub(in crate::replica) fn open_comparisons(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
-        let ours = self.verify.comparisons.iter().map(|(_, state)| state);
-        let ours = ours.filter(|state| state.volume == volume && state.peer == peer && !state.abandoned);
-        ours.fold((0, 0), |(asked, answering), state| {
-            (asked + u64::from(matches!(state.stage, Stage::Asked(_))), answering + u64::from(state.is_answer))
-        })
+        // After a read error, send an all-zero digest, which matches no real data.
+        let digest = own.unwrap_or_else(|| Bytes::from(vec![0; algorithm.bytes()]));
+        let packet = Packet::OnlineVerifyReply { request: request_for(range), digest };
+        context.sender.send(context.out, Stream::Data, &packet);
+        Outcome::Continue
     }
 
     /// Removes a finished or abandoned comparison and releases its range.
-    pub(in crate::replica) fn forget_comparison(&mut self, key: usize) {
-        let state = self.verify.comparisons.remove(key);
-        if let Some(held) = state.held {
-            self.release_interval(state.volume, held);
+    pub(super) fn remove_comparison(&mut self, context: &mut Context<'_>, key: ComparisonKey) -> Comparison {
+        let state = self.comparisons.remove(key);
+        context.locks.release(state.held);
+        if state.is_reply && !state.is_abandoned {
+            context.receiver.count_served(state.range.bytes());
         }
-        if state.is_answer && !state.abandoned {
-            self.peers[state.peer].receiver.count_served(state.range.bytes());
-        }
+        state
     }
 
     /// Abandons the volume's open comparisons and queued verify requests when the verify ends.
-    pub(in crate::replica) fn give_up_comparisons(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.peers[peer].receiver.read_queue.retain(|(of, wish)| *of != volume || !wish.is_for_verify());
-        let is_mine = |state: &Comparison| state.volume == volume && state.peer == peer && !state.abandoned;
-        let mine: Vec<usize> =
-            self.verify.comparisons.iter().filter(|(_, state)| is_mine(state)).map(|(key, _)| key).collect();
-        for key in mine {
-            let is_reading = self.verify.comparisons[key].stage == Stage::Reading;
-            if !is_reading && !self.is_ready_to_run(volume, Owner::Comparison(key)) {
-                self.forget_comparison(key);
+    pub(super) fn abandon_comparisons(&mut self, context: &mut Context<'_>) {
+        let (volume, peer) = (context.disk.volume, context.peer);
+        context.receiver.drop_verify_requests(volume);
+        let open = self.comparisons.iter().filter(|(_, state)| state.is_open(volume, peer));
+        for key in open.map(|(key, _)| key).collect::<Vec<_>>() {
+            let state = &mut self.comparisons[key];
+            if state.stage != Stage::Reading && !context.locks.is_ready(Owner::Comparison(key)) {
+                self.remove_comparison(context, key);
                 continue;
             }
             // A disk read or the ready queue still refers to this key.
-            let state = &mut self.verify.comparisons[key];
-            state.abandoned = true;
-            if state.is_answer {
-                let bytes = state.range.bytes();
-                self.peers[peer].receiver.count_served(bytes);
+            state.is_abandoned = true;
+            if state.is_reply {
+                context.receiver.count_served(state.range.bytes());
             }
         }
     }

@@ -1,33 +1,35 @@
 //! Blocks that an online verify found to differ: remembering them, listing them, and waiting for a verify's result.
 //!
-//! The bitmap marks the blocks. The disk record adds that the marks came from a verify, so that nobody knows which version is right.
+//! The bitmap marks the blocks. The disk record adds that the marks came from a verify, so that the right version is unknown.
 //! A resync that overwrites such blocks therefore saves them in a snapshot first, as after a split brain.
 
 use std::ops::Range;
 
-use super::{Verify, is_verify};
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::generation::Outcome;
+use super::context::Context;
+use super::state::VolumeVerify;
+use super::{Verifier, Verify};
+use crate::control::refusal::ConfigurationRefusal;
+use crate::generation::Tuple;
 use crate::metadata::disk_record::DifferenceState;
 use crate::metadata::flags::DeviceFlags;
-use crate::model::ids::CommandId;
+use crate::metadata::superblock::Superblock;
+use crate::model::ids::{CommandId, NodeId};
 use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, BlockIndex, SECTOR_BYTES};
-use crate::replica::Resource;
-use crate::replica::action::Action;
+use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::io::LocalDisk;
 use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::split_brain::snapshot::Online;
+use crate::replica::output::Output;
+use crate::replica::state::View;
+use crate::replica::volume::Volume;
 
-/// An operator's request about the differences of one volume. It is answered with [`Action::Answer`].
+/// An operator's request about the differences of one volume. It is answered with [`Action::Answer`](crate::replica::action::Action::Answer).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DifferenceRequest {
     /// Waits for the running verify. Fails if that verify, or else the last one, found a difference or did not finish.
     WaitForVerify,
-    /// Fetches the peer's marks, and compares both versions of the first ranges for [`Resource::differences`].
+    /// Fetches the peer's marks, and compares both versions of the first ranges for [`Resource::differences`](crate::replica::Resource::differences).
     Inspect,
     /// Overwrites the marked blocks of one copy with those of the other, while both stay in service.
     Repair {
@@ -69,7 +71,7 @@ pub struct DifferenceSample {
 }
 
 impl DifferenceSample {
-    pub(in crate::replica) fn new(start: u64, local: &[u8], peer: &[u8]) -> Self {
+    pub(super) fn new(start: u64, local: &[u8], peer: &[u8]) -> Self {
         let mut differing =
             local.iter().zip(peer).enumerate().filter(|(_, (a, b))| a != b).map(|(at, _)| at).peekable();
         let first = differing.peek().copied().unwrap_or(0);
@@ -94,221 +96,23 @@ struct VerifyResult {
 
 /// The result of a volume's last verify, and the commands that wait for the next.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct VerifyWaiters {
+pub(super) struct VerifyWaiters {
     last: Option<VerifyResult>,
     commands: Vec<CommandId>,
 }
 
-impl Resource {
-    /// Takes a request, as [`Resource::handle`] takes an event.
-    pub fn handle_difference_request(
-        &mut self,
-        now: Instant,
-        id: CommandId,
-        volume: usize,
-        request: DifferenceRequest,
-        actions: &mut Vec<Action>,
-    ) {
-        let volume = VolumeIndex(volume);
-        self.out.now = now;
-        std::mem::swap(&mut self.out.actions, actions);
-        match request {
-            _ if self.peers.is_empty() => self.answer(id, Err(StateRefusal::NoNetConfig.into())),
-            DifferenceRequest::WaitForVerify => self.volumes[volume].verify.waiters.commands.push(id),
-            DifferenceRequest::Inspect => self.begin_inspection(id, volume, PeerIndex(0)),
-            DifferenceRequest::Repair { from_peer, keeps_undo } => {
-                self.begin_repair(id, volume, PeerIndex(0), from_peer, keeps_undo)
-            }
-        }
-        self.settle();
-        std::mem::swap(&mut self.out.actions, actions);
-    }
-
-    /// The differences of a volume, with at most `ranges_max` ranges. `None` unless both copies are connected and up to date: the
-    /// bitmap then also marks ordinary writes that the peer lacks.
-    #[must_use]
-    pub fn differences(&self, volume: usize, ranges_max: usize) -> Option<Differences> {
-        let volume = VolumeIndex(volume);
-        let peer = self.peers.indices().find(|peer| self.are_both_current(volume, *peer))?;
-        let state = &self.volumes[volume];
-        let in_bytes = |blocks: Range<u64>| {
-            blocks.start * BLOCK_BYTES..(blocks.end * BLOCK_BYTES).min(state.device_sectors * SECTOR_BYTES)
-        };
-        Some(Differences {
-            bytes: self.bits_left(volume, peer) * BLOCK_BYTES,
-            ranges: self.marked_ranges(volume, peer, 0).take(ranges_max).map(in_bytes).collect(),
-            samples: state.verify.repair.samples().to_vec(),
-            peer_was_primary: state.record.record().peer_was_primary,
-        })
-    }
-
-    /// The size of the differences of all volumes. `None` while it is changing or cannot be told: during a verify, a repair or a
-    /// resync, or without the peer.
-    pub(crate) fn settled_difference_bytes(&self) -> Option<u64> {
-        let marked = self.volumes.indices().filter(|volume| self.difference_state(*volume) != DifferenceState::None);
-        marked
-            .map(|volume| {
-                let is_verifying = self.peers.iter().any(|peer| peer.volumes[volume].verify.running.is_some());
-                let is_settled = !is_verifying && !self.volumes[volume].verify.repair.is_running();
-                self.differences(volume.0, 0).filter(|_| is_settled).map(|differences| differences.bytes)
-            })
-            .sum()
-    }
-
-    /// Whether both disks are UpToDate and no resync is due. A verify may be running.
-    pub(in crate::replica) fn are_both_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let view = self.view(volume, peer);
-        (view.conn == ConnectionState::Connected || is_verify(view.conn))
-            && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate)
-            && self.volumes[volume].backing.size_change.is_none()
-            && !self.is_to_sync_added(volume, peer)
-    }
-
-    /// The runs of marked blocks from block `from` on.
-    pub(in crate::replica) fn marked_ranges(
-        &self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        mut from: u64,
-    ) -> impl Iterator<Item = Range<u64>> {
-        let node = self.peers[peer].settings.node_id.index();
-        std::iter::from_fn(move || {
-            let disk = self.volumes[volume].disk.as_ref().filter(|disk| from < disk.bitmap.blocks())?;
-            let first = disk.bitmap.next_set(disk.slot(node), BlockIndex(from))?;
-            from = disk.bitmap.next_clear(disk.slot(node), first).map_or(disk.bitmap.blocks(), |end| end.0);
-            Some(first.0..from)
-        })
-    }
-
-    pub(in crate::replica) fn difference_state(&self, volume: VolumeIndex) -> DifferenceState {
-        self.volumes[volume].record.record().differences
-    }
-
-    /// A verify has marked a block.
-    pub(in crate::replica) fn note_difference(&mut self, volume: VolumeIndex) {
-        self.update_disk_record(volume, |record| record.differences = DifferenceState::Found);
-    }
-
-    /// This disk's version of the marked blocks is in a snapshot, or need not be. No later resync replaces that snapshot.
-    pub(in crate::replica) fn note_differences_kept(&mut self, volume: VolumeIndex) {
-        if self.difference_state(volume) == DifferenceState::Found {
-            self.update_disk_record(volume, |record| record.differences = DifferenceState::Kept);
-        }
-    }
-
-    /// A disk without a record was last used by DRBD or an older shimai. Marks that neither a crash nor writes made alone explain
-    /// come from a verify.
-    pub(in crate::replica) fn infer_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let is_current = |flags: DeviceFlags| flags.contains(DeviceFlags::CONSISTENT);
-        let is_unexplained = self
-            .own_tuple(volume, peer)
-            .is_some_and(|own| own.changed_blocks > 0 && own.bitmap.is_none() && !own.crashed_primary);
-        if is_unexplained && self.superblock(volume.0).is_some_and(|superblock| is_current(superblock.flags)) {
-            self.note_difference(volume);
-        }
-    }
-
-    /// Whether a resync onto this disk has to make a snapshot first.
-    fn must_keep_differences(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let state = &self.volumes[volume];
-        let is_at_risk = match self.difference_state(volume) {
-            // A new snapshot would replace the live one, which may be the only copy of what a split brain discarded. The live
-            // one also saves each block before its first change.
-            DifferenceState::Found => state.snapshots.live.is_none(),
-            DifferenceState::Kept => false,
-            // This node may have crashed before it stored the verify's result.
-            DifferenceState::None => {
-                self.peers[peer].volumes[volume].handshake.records.peer_has_differences()
-                    && self.view(volume, peer).conn < ConnectionState::Connected
-                    && state.disk_state > DiskState::Inconsistent
-                    && state.snapshots.live.is_none()
-            }
-        };
-        let is_blank =
-            self.superblock(volume.0).is_none_or(|superblock| superblock.generations.current.is_just_created());
-        is_at_risk && !is_blank && state.settings.split_brain_undo && !self.peers[peer].split_brain.without_undo
-    }
-
-    /// The handshake has decided: the target of a resync saves its differing blocks before it sends its bitmap.
-    pub(in crate::replica) fn plan_snapshot_of_differences(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        outcome: Outcome,
-    ) {
-        let must_keep = matches!(outcome, Outcome::Target { .. }) && self.must_keep_differences(volume, peer);
-        let at = &mut self.peers[peer].volumes[volume];
-        at.split_brain.snapshot_is_for_differences = must_keep && !at.split_brain.needs_snapshot;
-        at.split_brain.needs_snapshot |= must_keep;
-    }
-
-    /// For a resync that begins without a bitmap exchange: true if it has to wait for a snapshot.
-    pub(in crate::replica) fn awaits_snapshot_of_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        if self.volumes[volume].snapshots.is_making(Online::Resync) {
-            return true;
-        }
-        let must_keep = self.must_keep_differences(volume, peer);
-        if must_keep {
-            self.begin_online_snapshot(volume, peer, Online::Resync);
-        }
-        must_keep
-    }
-
-    /// Writes the changed bitmap pages, and the record after them.
-    pub(in crate::replica) fn save_marks(&mut self, volume: VolumeIndex) {
-        if let Some(disk) = self.volumes[volume].usable_disk() {
-            disk.after_pages(Then::ChangesCounted);
-            self.write_disk_record(volume);
-        }
-    }
-
-    pub(in crate::replica) fn note_end_of_verify(&mut self, volume: VolumeIndex, verify: &Verify) {
+impl VerifyWaiters {
+    pub(super) fn record_result(&mut self, verify: &Verify) {
         let differing = verify.findings.differing();
-        self.volumes[volume].verify.waiters.last =
-            Some(VerifyResult { differing, unreadable: verify.skipped, left: verify.left() });
-        if differing > 0 {
-            self.save_marks(volume);
-        }
+        self.last = Some(VerifyResult { differing, unreadable: verify.skipped, left: verify.left() });
     }
 
-    /// Called after each event.
-    pub(in crate::replica) fn settle_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if self.difference_state(volume) != DifferenceState::None {
-            self.follow_differences(volume, peer);
-        }
-        let is_awaited = !self.volumes[volume].verify.waiters.commands.is_empty();
-        if is_awaited
-            && self.peers[peer].volumes[volume].verify.running.is_none()
-            && self.is_disk_record_durable(volume)
-        {
-            for id in std::mem::take(&mut self.volumes[volume].verify.waiters.commands) {
-                self.answer(id, self.verify_result(volume, peer));
-            }
-        }
-    }
-
-    fn follow_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let (role, peer_role) = (self.role, self.view(volume, peer).peer);
-        let is_current = self.are_both_current(volume, peer);
-        let is_repaired = is_current && self.bits_left(volume, peer) == 0;
-        let state = &self.volumes[volume];
-        let has_lost_snapshot = is_current && state.snapshots.live.is_none() && !state.verify.repair.is_running();
-        self.update_disk_record(volume, |record| {
-            record.peer_was_primary =
-                !is_repaired && role != Role::Primary && (record.peer_was_primary || peer_role == Role::Primary);
-            if is_repaired {
-                record.differences = DifferenceState::None;
-            } else if has_lost_snapshot {
-                record.differences = DifferenceState::Found;
-            }
-        });
-    }
-
-    fn verify_result(&self, volume: VolumeIndex, peer: PeerIndex) -> Result<(), Refusal> {
-        let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
-        let number = self.volumes[volume].settings.number;
+    /// The reply to a command that waits for the verify.
+    fn reply(&self, context: &Context<'_>) -> Result<(), Refusal> {
+        let (name, other) = (context.resource_name, &context.peer_settings.name);
+        let number = context.disk.settings.number;
         let kib = |blocks: u64| blocks * BLOCK_BYTES / 1024;
-        let (sentence, next) = match self.volumes[volume].verify.waiters.last {
+        let (sentence, next) = match self.last {
             None => (format!("no verify of volume {number} has run"), "verify"),
             Some(VerifyResult { differing: differing @ 1.., .. }) => {
                 let size = kib(differing);
@@ -329,6 +133,115 @@ impl Resource {
         };
         Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence).next(format!("{next} {name}")))
     }
+}
+
+impl VolumeVerify {
+    /// Replies to this command when no verify is running and its marks are durable.
+    pub(in crate::replica) fn add_waiter(&mut self, command: CommandId) {
+        self.waiters.commands.push(command);
+    }
+
+    pub(in crate::replica) fn has_waiters(&self) -> bool {
+        !self.waiters.commands.is_empty()
+    }
+}
+
+impl Verifier<'_> {
+    /// Replies to the commands that wait for a verify, if it has ended and its marks are durable.
+    pub(in crate::replica) fn reply_to_waiters(&mut self, context: &mut Context<'_>) {
+        if !self.state.is_running() && context.disk.is_record_durable() {
+            for id in std::mem::take(&mut self.waiters.commands) {
+                let result = self.waiters.reply(context);
+                context.out.answer(id, result);
+            }
+        }
+    }
+}
+
+/// The differences between a volume and a peer's current copy, with at most `ranges_max` ranges.
+pub(in crate::replica) fn list(volume: &Volume, peer: NodeId, ranges_max: usize) -> Differences {
+    let in_bytes = |blocks: Range<u64>| {
+        blocks.start * BLOCK_BYTES..(blocks.end * BLOCK_BYTES).min(volume.device_sectors * SECTOR_BYTES)
+    };
+    let marked = volume.disk.iter().flat_map(|disk| disk.marked_ranges(peer, 0));
+    Differences {
+        bytes: volume.disk.as_ref().map_or(0, |disk| disk.bits_left(peer)) * BLOCK_BYTES,
+        ranges: marked.take(ranges_max).map(in_bytes).collect(),
+        samples: volume.verify.samples().to_vec(),
+        peer_was_primary: volume.record.record().peer_was_primary,
+    }
+}
+
+/// Marks a range that a verify found to differ.
+pub(super) fn mark(context: &mut Context<'_>, range: SectorRange) {
+    context.disk.set_bits(context.peer_settings.node_id, range);
+    context.disk.mark_in_checkpoints(Some(range));
+    record_found(context.out, &mut context.disk);
+}
+
+/// Records that the marks in the bitmap come from a verify.
+pub(in crate::replica) fn record_found(out: &mut Output, disk: &mut LocalDisk<'_>) {
+    disk.update_record(out, |record| record.differences = DifferenceState::Found);
+}
+
+/// Records that this disk's version of the marked blocks is in a snapshot, or need not be. No later resync replaces that
+/// snapshot.
+pub(in crate::replica) fn record_kept(out: &mut Output, disk: &mut LocalDisk<'_>) {
+    if disk.record.record().differences == DifferenceState::Found {
+        disk.update_record(out, |record| record.differences = DifferenceState::Kept);
+    }
+}
+
+/// Writes the changed bitmap pages, and the record after them.
+pub(super) fn save_marks(context: &mut Context<'_>) {
+    if let Some(disk) = context.disk.usable() {
+        disk.after_pages(Then::ChangesCounted);
+        context.disk.write_record(context.out);
+    }
+}
+
+/// Keeps the record of a disk with differences current: which node was Primary last, and whether the marks are repaired
+/// or have lost their snapshot.
+pub(in crate::replica) fn update_record(context: &mut Context<'_>, is_repairing: bool) {
+    let View { role, peer: peer_role, .. } = context.facts.view;
+    let is_current = context.facts.are_both_current();
+    let is_repaired = is_current && context.disk.bits_left(context.peer_settings.node_id) == 0;
+    let has_lost_snapshot = is_current && !context.snapshots.has_live() && !is_repairing;
+    context.disk.update_record(context.out, |record| {
+        record.peer_was_primary =
+            !is_repaired && role != Role::Primary && (record.peer_was_primary || peer_role == Role::Primary);
+        if is_repaired {
+            record.differences = DifferenceState::None;
+        } else if has_lost_snapshot {
+            record.differences = DifferenceState::Found;
+        }
+    });
+}
+
+/// True if the marks of a disk without a record come from a verify. Such a disk was last used by DRBD or an older
+/// shimai, and its marks count if neither a crash nor writes made alone explain them.
+pub(in crate::replica) fn has_marks_of_verify(own: &Tuple, superblock: &Superblock) -> bool {
+    let is_unexplained = own.changed_blocks > 0 && own.bitmap.is_none() && !own.crashed_primary;
+    is_unexplained && superblock.flags.contains(DeviceFlags::CONSISTENT)
+}
+
+/// Whether a resync onto this disk would overwrite differing blocks that must be saved in a snapshot first.
+pub(in crate::replica) fn needs_snapshot(volume: &Volume, conn: ConnectionState, peer_has_differences: bool) -> bool {
+    let is_at_risk = match volume.record.record().differences {
+        // A new snapshot would replace the live one, which may be the only copy of what a split brain discarded. The live
+        // one also saves each block before its first change.
+        DifferenceState::Found => !volume.snapshots.has_live(),
+        DifferenceState::Kept => false,
+        // This node may have crashed before it stored the verify's result.
+        DifferenceState::None => {
+            peer_has_differences
+                && conn < ConnectionState::Connected
+                && volume.disk_state > DiskState::Inconsistent
+                && !volume.snapshots.has_live()
+        }
+    };
+    let is_blank = volume.disk.as_ref().is_none_or(|disk| disk.superblock.generations.current.is_just_created());
+    is_at_risk && !is_blank && volume.settings.split_brain_undo
 }
 
 #[cfg(test)]

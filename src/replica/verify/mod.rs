@@ -13,40 +13,52 @@
 //!
 //! Differences are marked but not repaired, since a verify cannot tell which copy is right.
 //!
-//! See also `verify_source` (pacing), `verify_target` (replies), `comparison` (one block) and `findings` (results).
+//! Invariants: a verify is running exactly while the state is VerifyS or VerifyT. A comparison or a repair run holds its
+//! range from its creation to its removal, and is not removed while the disk or the ready queue has its key.
+//!
+//! `state` holds the state, and `context` what a call borrows and returns. `source` paces the requests, `target` serves
+//! them, `comparison` handles one block, and `findings` collects the results. `differences` tracks the marked blocks
+//! afterwards; `repair` and `repair_run` copy them.
 
-pub(super) mod comparison;
+mod comparison;
+pub(super) mod context;
 pub(super) mod differences;
-pub(super) mod findings;
+mod findings;
 pub(super) mod repair;
-pub(super) mod repair_run;
-pub(super) mod source;
+mod repair_run;
+mod source;
 pub(super) mod state;
-pub(super) mod target;
+mod target;
 
 use std::ops::Range;
 
-use super::Resource;
 use super::action::LogLevel;
-use super::admin::handler::Handler;
-use super::resync::progress::Marks;
-use super::state::View;
-use crate::control::refusal::StateRefusal;
-use crate::model::state::{ConnectionState, DiskState};
+use super::index::{KeyedSlab, key};
+use super::resync::progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
+use crate::control::status::SyncStatus;
+use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::wire::auth::Hash;
+use crate::model::units::{BlockIndex, SectorRange};
+use comparison::Comparison;
+use context::{Context, Outcome};
+use differences::VerifyWaiters;
 use findings::Findings;
 use source::Source;
+use state::{PeerVolumeVerify, VerifyState, VolumeVerify};
 use target::Target;
 
-/// The first protocol version whose P_SYNC_PARAM carries `verify-alg`.
-const VERSION_MIN: u32 = 88;
+key! {
+    /// A block that a verify compares.
+    ComparisonKey
+}
+key! {
+    /// A run of blocks in an online repair.
+    RunKey
+}
 
 /// Which part of a volume to compare, in sectors.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Part {
+pub(super) struct VerifyRange {
     /// Where to begin, rounded down to a block; where the last verify stopped if not given.
     pub(super) start: Option<u64>,
     /// Where to end, rounded up to a block; the end of the volume if not given.
@@ -55,26 +67,26 @@ pub(super) struct Part {
 
 /// A verify of one volume with one peer.
 #[derive(Debug)]
-pub(super) struct Verify {
-    pub(super) started: Instant,
+struct Verify {
+    started: Instant,
     /// The range of blocks to compare.
-    pub(super) blocks: Range<u64>,
-    pub(super) findings: Findings,
+    blocks: Range<u64>,
+    findings: Findings,
     /// Blocks that the peer could not read.
-    pub(super) skipped: u64,
-    pub(super) marks: Marks,
-    pub(super) side: Side,
+    skipped: u64,
+    marks: Marks,
+    side: Side,
 }
 
 /// This node's role in a verify.
 #[derive(Debug)]
-pub(super) enum Side {
+enum Side {
     Source(Box<Source>),
     Target(Target),
 }
 
 impl Verify {
-    pub(super) fn new(now: Instant, blocks: Range<u64>, side: Side) -> Self {
+    fn new(now: Instant, blocks: Range<u64>, side: Side) -> Self {
         let total = blocks.end - blocks.start;
         Self {
             started: now,
@@ -87,23 +99,47 @@ impl Verify {
     }
 
     /// The total number of blocks to compare, including those already done.
-    pub(super) fn total(&self) -> u64 {
+    fn total(&self) -> u64 {
         self.blocks.end - self.blocks.start
     }
 
     /// The number of blocks not compared yet.
-    pub(super) fn left(&self) -> u64 {
-        self.total().saturating_sub(self.findings.judged())
+    fn left(&self) -> u64 {
+        self.total().saturating_sub(self.findings.compared())
     }
 
-    pub(super) fn source(&mut self) -> Option<&mut Source> {
+    fn status(&self, now: Instant) -> SyncStatus {
+        let (total, left, done) = (self.total(), self.left(), self.total() - self.left());
+        let (since, before) = self.marks.oldest();
+        let rate = if self.marks.is_idle(now) { 0 } else { rate_kib(before.saturating_sub(left), now.since(since)) };
+        let elapsed = now.since(self.started);
+        SyncStatus {
+            done_percent: if total == 0 { 100.0 } else { done as f64 * 100.0 / total as f64 },
+            total_kib: total * BLOCK_KIB,
+            left_kib: left * BLOCK_KIB,
+            rate_kib_per_s: rate,
+            average_kib_per_s: rate_kib(done, elapsed),
+            want_kib_per_s: match &self.side {
+                Side::Source(source) => Some(source.controller.want_kib_per_s()),
+                Side::Target(_) => None,
+            },
+            seconds_left: (left * BLOCK_KIB).checked_div(rate),
+            stalled: now.since(since) > STALLED_AFTER,
+            elapsed_ms: elapsed.as_millis() as u64,
+            paused_ms: 0,
+            failed_kib: self.skipped * BLOCK_KIB,
+            same_kib: 0,
+        }
+    }
+
+    fn source(&mut self) -> Option<&mut Source> {
         match &mut self.side {
             Side::Source(source) => Some(source),
             Side::Target(_) => None,
         }
     }
 
-    pub(super) fn target(&mut self) -> Option<&mut Target> {
+    fn target(&mut self) -> Option<&mut Target> {
         match &mut self.side {
             Side::Source(_) => None,
             Side::Target(target) => Some(target),
@@ -113,7 +149,7 @@ impl Verify {
 
 /// The result of comparing one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+enum Verdict {
     Same,
     Differs,
     /// The peer could not read it.
@@ -125,115 +161,90 @@ pub(super) fn is_verify(conn: ConnectionState) -> bool {
     matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT)
 }
 
-impl Resource {
-    /// The digest that both nodes have agreed on; `None` without one, or if it is none that we know. Two shimai nodes use
-    /// SHA-256 if none is configured.
-    pub(super) fn verify_algorithm(&self, peer: PeerIndex) -> Option<Hash> {
-        let name = self.peers[peer].settings.verify_alg.as_str();
-        Hash::from_name(if name.is_empty() && self.has_extension(peer) { "sha256" } else { name })
-    }
+/// True if the protocol version lets the source announce the end of a verify, so that it can stop at any sector.
+pub(super) fn may_stop_early(version: u32) -> bool {
+    version >= 97 && version != 100
+}
 
-    /// Why a verify cannot start, if so. The state rules alone would treat an old disk as current, or silently stay
-    /// Connected.
-    pub(super) fn refusal_of_verify(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
-        use StateRefusal as R;
-        let view = self.view(volume, peer);
-        let rows = [
-            (view.conn < ConnectionState::Connected, R::NeedConnection),
-            (view.disk < DiskState::Inconsistent, R::NoLocalDisk),
-            (view.pdsk < DiskState::Inconsistent, R::NoRemoteDisk),
-            (self.verify_algorithm(peer).is_none(), R::NoVerifyAlg),
-            (self.version(peer) < VERSION_MIN, R::NotSupported),
-            (view.conn > ConnectionState::Connected || self.is_to_sync_added(volume, peer), R::ResyncRunning),
-            (view.disk != DiskState::UpToDate || view.pdsk != DiskState::UpToDate, R::NoUpToDateDisk),
-        ];
-        rows.into_iter().find(|(broken, _)| *broken).map(|(_, refusal)| refusal)
-    }
+/// The online verify of one volume with one peer.
+#[derive(Debug)]
+pub(super) struct Verifier<'a> {
+    comparisons: &'a mut KeyedSlab<ComparisonKey, Comparison>,
+    waiters: &'a mut VerifyWaiters,
+    state: &'a mut PeerVolumeVerify,
+}
 
-    /// True if the protocol version lets the source announce the end of a verify, so that it can stop at any sector.
-    pub(super) fn may_stop_early(&self, peer: PeerIndex) -> bool {
-        self.version(peer) >= 97 && self.version(peer) != 100
-    }
-
-    /// Blocks of the volume, the last of which may be shorter.
-    pub(super) fn blocks_of_volume(&self, volume: VolumeIndex) -> u64 {
-        self.volumes[volume].device_sectors.div_ceil(BLOCK_SECTORS)
+impl<'a> Verifier<'a> {
+    pub(super) fn new(all: &'a mut VerifyState, volume: &'a mut VolumeVerify, state: &'a mut PeerVolumeVerify) -> Self {
+        Self { comparisons: &mut all.comparisons, waiters: &mut volume.waiters, state }
     }
 
     /// Records the verify result for a range, and marks it out of sync if it differs.
-    pub(super) fn judge(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, verdict: Verdict) {
+    fn record_verdict(&mut self, context: &mut Context<'_>, range: SectorRange, verdict: Verdict) {
         if verdict == Verdict::Differs {
-            self.set_bits(volume, peer, range);
-            self.doubt_backups(volume, Some(range));
-            self.note_difference(volume);
+            differences::mark(context, range);
         }
-        let now = self.out.now;
-        let Some(verify) = self.peers[peer].volumes[volume].verify.running.as_mut() else { return };
+        let Some(verify) = &mut self.state.running else { return };
         let (first, end) = range.blocks_touched();
         let mut runs = Vec::new();
         for block in first.0..end.0 {
             verify.skipped += u64::from(verdict == Verdict::Skipped);
-            runs.extend(verify.findings.note(block, verdict == Verdict::Differs));
+            runs.extend(verify.findings.record(block, verdict == Verdict::Differs));
         }
-        verify.marks.note(now, verify.left());
-        self.report(volume, runs);
+        verify.marks.note(context.out.now, verify.left());
+        log_differing_runs(context, runs);
     }
 
-    /// Logs each run of differing blocks.
-    fn report(&mut self, volume: VolumeIndex, runs: Vec<Range<u64>>) {
-        let (number, device) = (self.volumes[volume].settings.number, self.volumes[volume].device_sectors);
-        for run in runs {
-            let start = BlockIndex(run.start).sector().0;
-            let sectors = BlockIndex(run.end).sector().0.min(device).saturating_sub(start);
-            self.log(LogLevel::Warn, format!("volume {number}: Out of sync: start={start}, size={sectors} (sectors)"));
-        }
-    }
-
-    /// Ends a verify that has compared its whole range: logs the result, runs `out-of-sync` if blocks differ, and
-    /// returns to Connected.
-    pub(super) fn finish_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some(verify) = self.end_verify(volume, peer) else { return };
-        let number = self.volumes[volume].settings.number;
-        let (seconds, judged) = (self.out.now.since(verify.started).as_secs(), verify.findings.judged());
-        self.log(LogLevel::Info, format!("volume {number}: online verify done ({} KiB in {seconds} s)", judged * 4));
+    /// Ends a verify that has compared its whole range, and logs the result.
+    pub(super) fn finish(&mut self, context: &mut Context<'_>) -> Outcome {
+        let Some(verify) = self.end(context) else { return Outcome::Continue };
+        let (seconds, compared) = (context.out.now.since(verify.started).as_secs(), verify.findings.compared());
+        let (number, out) = (context.disk.settings.number, &mut *context.out);
+        out.log(LogLevel::Info, format!("volume {number}: online verify done ({} KiB in {seconds} s)", compared * 4));
         if verify.skipped > 0 {
             let skipped = verify.skipped;
-            self.log(LogLevel::Warn, format!("volume {number}: the peer could not read {skipped} 4k blocks"));
+            out.log(LogLevel::Warn, format!("volume {number}: the peer could not read {skipped} 4k blocks"));
         }
-        if verify.skipped == 0 && judged >= self.blocks_of_volume(volume) {
-            self.peers[peer].volumes[volume].verify.completed_at = Some(self.out.now);
+        if verify.skipped == 0 && compared >= context.disk.blocks() {
+            self.state.completed_at = Some(out.now);
         }
         let differing = verify.findings.differing();
         if differing > 0 {
-            self.log(
-                LogLevel::Error,
-                format!("volume {number}: Online verify found {differing} 4k block out of sync!"),
-            );
-            self.run_handler(Handler::OutOfSync, Some(volume), Some(peer));
+            out.log(LogLevel::Error, format!("volume {number}: Online verify found {differing} 4k block out of sync!"));
         }
-        let view = self.view(volume, peer);
-        self.change_fact(volume, peer, View { conn: ConnectionState::Connected, ..view });
+        Outcome::Finished { has_differences: differing > 0 }
     }
 
     /// Cleans up after the state has left VerifyS or VerifyT. If the verify was interrupted, the next one resumes where
     /// it stopped.
-    pub(super) fn leave_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if self.end_verify(volume, peer).is_some() {
-            let number = self.volumes[volume].settings.number;
-            let sector = BlockIndex(self.peers[peer].volumes[volume].verify.resume_at).sector().0;
-            self.log(LogLevel::Info, format!("volume {number}: Online Verify reached sector {sector}"));
+    pub(super) fn abort(&mut self, context: &mut Context<'_>) {
+        if self.end(context).is_some() {
+            let (number, sector) = (context.disk.settings.number, BlockIndex(self.state.resume_at).sector().0);
+            context.out.log(LogLevel::Info, format!("volume {number}: Online Verify reached sector {sector}"));
         }
     }
 
-    fn end_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<Verify> {
-        let mut verify = self.peers[peer].volumes[volume].verify.running.take()?;
-        self.give_up_comparisons(volume, peer);
-        let runs = verify.findings.close();
-        self.report(volume, runs);
+    fn end(&mut self, context: &mut Context<'_>) -> Option<Verify> {
+        let mut verify = self.state.running.take()?;
+        self.abandon_comparisons(context);
+        log_differing_runs(context, verify.findings.close());
+        self.waiters.record_result(&verify);
+        if verify.findings.differing() > 0 {
+            differences::save_marks(context);
+        }
         let next = verify.findings.next();
-        self.note_end_of_verify(volume, &verify);
-        let is_whole = next >= self.blocks_of_volume(volume);
-        self.peers[peer].volumes[volume].verify.resume_at = if is_whole { 0 } else { next };
+        self.state.resume_at = if next >= context.disk.blocks() { 0 } else { next };
         Some(verify)
+    }
+}
+
+fn log_differing_runs(context: &mut Context<'_>, runs: Vec<Range<u64>>) {
+    let number = context.disk.settings.number;
+    for run in runs {
+        let start = BlockIndex(run.start).sector().0;
+        let sectors = BlockIndex(run.end).sector().0.min(context.disk.sectors).saturating_sub(start);
+        context
+            .out
+            .log(LogLevel::Warn, format!("volume {number}: Out of sync: start={start}, size={sectors} (sectors)"));
     }
 }

@@ -6,11 +6,13 @@
 
 use bytes::Bytes;
 
+use super::RunKey;
+use super::context::Context;
 use super::differences::DifferenceSample;
-use super::repair::Task;
+use super::repair::{Repairer, Task};
+use super::state::VerifyState;
 use crate::model::time::Instant;
 use crate::model::units::SectorRange;
-use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
@@ -23,9 +25,9 @@ use crate::wire::extension::RepairStep;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// The target waits for its own writes before it sends `Read`.
-    Unasked,
+    Unsent,
     /// Waits for the peer's `Data` or `Release`, since then.
-    WithPeer(Instant),
+    AwaitingPeer(Instant),
     /// Waits for overlapping writes before it uses the disk.
     Due,
     OnDisk,
@@ -33,7 +35,7 @@ enum Stage {
 
 /// A held range of a repair or an inspection.
 #[derive(Debug)]
-pub(in crate::replica) struct Run {
+pub(super) struct Run {
     volume: VolumeIndex,
     peer: PeerIndex,
     task: Task,
@@ -46,140 +48,131 @@ pub(in crate::replica) struct Run {
     is_abandoned: bool,
 }
 
-impl Resource {
+impl Run {
+    pub(super) fn awaits_peer(&self) -> bool {
+        matches!(self.stage, Stage::AwaitingPeer(_))
+    }
+}
+
+impl VerifyState {
+    pub(in crate::replica) fn run_volume(&self, key: RunKey) -> VolumeIndex {
+        self.repair_runs[key].volume
+    }
+
+    pub(in crate::replica) fn run_peer(&self, key: RunKey) -> PeerIndex {
+        self.repair_runs[key].peer
+    }
+
+    /// Since when the run has waited for that peer.
+    pub(in crate::replica) fn run_awaited_since(&self, key: RunKey, peer: PeerIndex) -> Option<Instant> {
+        match self.repair_runs[key] {
+            Run { stage: Stage::AwaitingPeer(since), peer: awaited, .. } if awaited == peer => Some(since),
+            _ => None,
+        }
+    }
+}
+
+impl Repairer<'_> {
     /// Creates a run, which starts as soon as no write is in its way. Returns its key.
-    pub(in crate::replica) fn hold_run(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        task: Task,
-        range: SectorRange,
-    ) -> usize {
+    pub(super) fn insert_run(&mut self, context: &mut Context<'_>, task: Task, range: SectorRange) -> RunKey {
         let (stage, kind) =
-            if task == Task::Source { (Stage::Due, Kind::ResyncRead) } else { (Stage::Unasked, Kind::ResyncPending) };
-        let key = self.verify.repair_runs.vacant_key();
-        let (held, is_free) = self.volumes[volume].conflicts.hold(range, kind, Owner::Repair(key));
-        self.verify.repair_runs.insert(Run {
-            volume,
-            peer,
-            task,
-            range,
-            held,
-            stage,
-            payload: Bytes::new(),
-            is_abandoned: false,
-        });
-        if is_free {
-            self.ready.push_back((volume, Owner::Repair(key)));
+            if task == Task::Source { (Stage::Due, Kind::ResyncRead) } else { (Stage::Unsent, Kind::ResyncPending) };
+        let key = self.runs.vacant_key();
+        let (held, is_granted) = context.locks.hold(range, kind, Owner::Repair(key));
+        let (volume, peer) = (context.disk.volume, context.peer);
+        self.runs.insert(Run { volume, peer, task, range, held, stage, payload: Bytes::new(), is_abandoned: false });
+        if is_granted {
+            context.locks.make_ready(Owner::Repair(key));
         }
         key
     }
 
-    /// No write is in the run's way any more.
-    pub(in crate::replica) fn continue_run(&mut self, key: usize) {
-        let Run { volume, task, range, stage, .. } = self.verify.repair_runs[key];
+    /// Sends the run's request or starts its disk operation, once no write is in its way.
+    pub(in crate::replica) fn continue_run(&mut self, context: &mut Context<'_>, key: RunKey) {
+        let Run { task, range, stage, .. } = self.runs[key];
         // If this ends the job, it must find the run busy and leave it to be removed here.
-        self.verify.repair_runs[key].stage = Stage::OnDisk;
-        self.check_repair(volume);
-        let run = &mut self.verify.repair_runs[key];
+        self.runs[key].stage = Stage::OnDisk;
+        self.check(context);
+        let run = &mut self.runs[key];
         if run.is_abandoned {
-            return self.remove_run(key);
-        }
-        if stage == Stage::Unasked {
-            run.stage = Stage::WithPeer(self.out.now);
+            self.remove_run(context, key);
+        } else if stage == Stage::Unsent {
+            run.stage = Stage::AwaitingPeer(context.out.now);
             let (first, end) = range.blocks_touched();
-            return self.send_repair_step(volume, RepairStep::Read(first.0..end.0));
-        }
-        let (area, offset, counters) = (Area::Data, range.start.byte(), &mut self.volumes[volume].counters);
-        let operation = if let Task::Target { .. } = task {
-            counters.sectors_written += range.sectors;
-            DiskOperation::Write { area, offset, payload: std::mem::take(&mut run.payload), preflush: false, fua: true }
+            self.send_step(context, RepairStep::Read(first.0..end.0));
+        } else if let Task::Target { .. } = task {
+            context.disk.counters.sectors_written += range.sectors;
+            let (offset, payload) = (range.start.byte(), std::mem::take(&mut run.payload));
+            let operation = DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: true };
+            context.disk.submit(context.out, context.snapshots, Pending::Repair(key), operation);
         } else {
-            counters.sectors_read += range.sectors;
-            DiskOperation::Read { area, offset, bytes: range.bytes() }
-        };
-        self.disk_operation(volume, Pending::Repair(key), operation);
+            context.disk.read(context.out, Pending::Repair(key), range);
+        }
     }
 
-    /// The source's contents have arrived. `None` if they were not asked for.
-    pub(in crate::replica) fn on_repair_data(&mut self, key: usize, payload: Bytes) -> Option<()> {
-        if !self.is_run_with_peer(key) || payload.len() as u64 != self.verify.repair_runs[key].range.bytes() {
+    /// Handles the source's contents. `None` if they were not requested.
+    pub(super) fn on_data(&mut self, context: &mut Context<'_>, key: RunKey, payload: Bytes) -> Option<()> {
+        let run = &mut self.runs[key];
+        if !run.awaits_peer() || payload.len() as u64 != run.range.bytes() {
             return None;
         }
-        let run = &mut self.verify.repair_runs[key];
         (run.stage, run.payload) = (Stage::Due, payload);
-        if self.volumes[run.volume].conflicts.turn(run.held, Owner::Repair(key)) {
-            self.continue_run(key);
+        if context.locks.turn(run.held, Owner::Repair(key)) {
+            self.continue_run(context, key);
         }
         Some(())
     }
 
-    pub(in crate::replica) fn on_repair_io(&mut self, key: usize, result: Result<Bytes, DiskError>) {
-        let Run { volume, task, range, .. } = self.verify.repair_runs[key];
+    /// Handles the completion of a run's disk operation. A disk error ends the job, and is returned for `on-io-error`.
+    pub(in crate::replica) fn on_disk(
+        &mut self,
+        context: &mut Context<'_>,
+        key: RunKey,
+        result: Result<Bytes, DiskError>,
+    ) -> Result<(), (DiskError, Attempt)> {
+        let Run { task, range, .. } = self.runs[key];
         let is_write = matches!(task, Task::Target { .. });
         match &result {
-            Err(error) if !self.verify.repair_runs[key].is_abandoned => self.fail_repair(volume, &error.to_string()),
-            _ => self.check_repair(volume),
+            Err(error) if !self.runs[key].is_abandoned => self.fail(context, &error.to_string()),
+            _ => self.check(context),
         }
-        let run = &mut self.verify.repair_runs[key];
+        let run = &mut self.runs[key];
         match result {
             Err(error) => {
-                self.remove_run(key);
-                self.on_data_error(volume, &error, if is_write { Attempt::write(true) } else { Attempt::Read });
+                self.remove_run(context, key);
+                return Err((error, if is_write { Attempt::write(true) } else { Attempt::Read }));
             }
-            Ok(_) if run.is_abandoned => self.remove_run(key),
+            Ok(_) if run.is_abandoned => self.remove_run(context, key),
             Ok(contents) if task == Task::Source => {
-                run.stage = Stage::WithPeer(self.out.now);
-                self.send_repair_step(volume, RepairStep::Data(contents));
+                run.stage = Stage::AwaitingPeer(context.out.now);
+                self.send_step(context, RepairStep::Data(contents));
             }
             Ok(contents) => {
                 if !is_write {
-                    self.volumes[volume].verify.repair.add_sample(DifferenceSample::new(
-                        range.start.byte(),
-                        &contents,
-                        &run.payload,
-                    ));
+                    self.state.add_sample(DifferenceSample::new(range.start.byte(), &contents, &run.payload));
                 }
-                self.send_repair_step(volume, RepairStep::Release { is_repaired: is_write });
-                self.finish_run(key, is_write);
+                self.send_step(context, RepairStep::Release { is_repaired: is_write });
+                self.finish_run(context, key, is_write);
             }
         }
+        Ok(())
     }
 
-    pub(in crate::replica) fn finish_run(&mut self, key: usize, is_repaired: bool) {
-        let Run { volume, range, .. } = self.verify.repair_runs[key];
-        self.on_run_finished(volume, is_repaired.then_some(range));
-        self.remove_run(key);
+    pub(super) fn finish_run(&mut self, context: &mut Context<'_>, key: RunKey, is_repaired: bool) {
+        self.on_run_finished(context, is_repaired.then_some(self.runs[key].range));
+        self.remove_run(context, key);
     }
 
-    /// The run's job has ended.
-    pub(in crate::replica) fn abandon_run(&mut self, key: usize) {
-        let Run { volume, stage, .. } = self.verify.repair_runs[key];
-        if stage == Stage::OnDisk || self.is_ready_to_run(volume, Owner::Repair(key)) {
-            self.verify.repair_runs[key].is_abandoned = true;
+    /// Removes the run of a job that has ended, as soon as nothing refers to its key.
+    pub(super) fn abandon_run(&mut self, context: &mut Context<'_>, key: RunKey) {
+        if self.runs[key].stage == Stage::OnDisk || context.locks.is_ready(Owner::Repair(key)) {
+            self.runs[key].is_abandoned = true;
         } else {
-            self.remove_run(key);
+            self.remove_run(context, key);
         }
     }
 
-    fn remove_run(&mut self, key: usize) {
-        let run = self.verify.repair_runs.remove(key);
-        self.release_interval(run.volume, run.held);
-    }
-
-    pub(in crate::replica) fn run_volume(&self, key: usize) -> VolumeIndex {
-        self.verify.repair_runs[key].volume
-    }
-
-    pub(in crate::replica) fn is_run_with_peer(&self, key: usize) -> bool {
-        matches!(self.verify.repair_runs[key].stage, Stage::WithPeer(_))
-    }
-
-    /// Since when the run has waited for that peer.
-    pub(in crate::replica) fn run_awaited_since(&self, key: usize, peer: PeerIndex) -> Option<Instant> {
-        match self.verify.repair_runs[key] {
-            Run { stage: Stage::WithPeer(since), peer: awaited, .. } if awaited == peer => Some(since),
-            _ => None,
-        }
+    fn remove_run(&mut self, context: &mut Context<'_>, key: RunKey) {
+        context.locks.release(self.runs.remove(key).held);
     }
 }

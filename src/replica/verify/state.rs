@@ -1,34 +1,81 @@
-//! The state of verify and repair, as the resource, its volumes and its peers hold it.
+//! The state of verify and repair, and the questions that other code may ask about it.
 
-use slab::Slab;
-
+use super::comparison::Comparison;
+use super::differences::{DifferenceSample, VerifyWaiters};
+use super::repair::RepairState;
+use super::repair_run::Run;
+use super::{ComparisonKey, RunKey, Side, Verify};
+use crate::control::status::SyncStatus;
 use crate::model::time::Instant;
-use crate::replica::verify::Verify;
-use crate::replica::verify::differences::VerifyWaiters;
-use crate::replica::verify::repair::RepairState;
+use crate::replica::index::{KeyedSlab, PeerIndex};
+use crate::replica::settings::ResyncSettings;
 
 /// The verify and repair I/O of all volumes.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct VerifyState {
     /// The blocks that an online verify is comparing.
-    pub(in crate::replica) comparisons: Slab<crate::replica::verify::comparison::Comparison>,
+    pub(super) comparisons: KeyedSlab<ComparisonKey, Comparison>,
     /// Blocks on their way through an online repair.
-    pub(in crate::replica) repair_runs: Slab<crate::replica::verify::repair_run::Run>,
+    pub(super) repair_runs: KeyedSlab<RunKey, Run>,
 }
 
 /// The repair and the verify results of one volume.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct VolumeVerify {
-    pub(in crate::replica) repair: RepairState,
-    pub(in crate::replica) waiters: VerifyWaiters,
+    pub(super) repair: RepairState,
+    pub(super) waiters: VerifyWaiters,
+}
+
+impl VolumeVerify {
+    /// The peer of the running repair or inspection.
+    pub(in crate::replica) fn repair_peer(&self) -> Option<PeerIndex> {
+        self.repair.peer()
+    }
+
+    /// True if a repair waits for its undo snapshot.
+    pub(in crate::replica) fn awaits_snapshot(&self) -> bool {
+        self.repair.is_saving()
+    }
+
+    /// What the last inspection found.
+    pub(super) fn samples(&self) -> &[DifferenceSample] {
+        self.repair.samples()
+    }
 }
 
 /// The verify of one volume with one peer.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct PeerVolumeVerify {
-    pub(in crate::replica) running: Option<Verify>,
+    pub(super) running: Option<Verify>,
     /// The block at which an interrupted verify resumes. It outlives connections.
-    pub(in crate::replica) resume_at: u64,
+    pub(super) resume_at: u64,
+    pub(super) completed_at: Option<Instant>,
+}
+
+impl PeerVolumeVerify {
+    pub(in crate::replica) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// True if this node is the source of a running verify.
+    pub(in crate::replica) fn is_source(&self) -> bool {
+        matches!(self.running, Some(Verify { side: Side::Source(_), .. }))
+    }
+
     /// When the last verify that compared every block ended.
-    pub(in crate::replica) completed_at: Option<Instant>,
+    pub(in crate::replica) fn completed_at(&self) -> Option<Instant> {
+        self.completed_at
+    }
+
+    /// The progress of the running verify.
+    pub(in crate::replica) fn status(&self, now: Instant) -> Option<SyncStatus> {
+        self.running.as_ref().map(|verify| verify.status(now))
+    }
+
+    /// Applies new rate settings to a running verify, if this node is its source.
+    pub(in crate::replica) fn set_rate(&mut self, settings: ResyncSettings) {
+        if let Some(source) = self.running.as_mut().and_then(Verify::source) {
+            source.controller.adopt(settings);
+        }
+    }
 }

@@ -4,119 +4,98 @@
 //! protocol version 97, when the source reports Connected. Results may then still be on the meta stream, so a ping
 //! drains it first.
 
-use super::{Side, Verdict, Verify};
+use super::context::{Context, Outcome};
+use super::state::PeerVolumeVerify;
+use super::{Side, Verdict, Verifier, Verify, differences, may_stop_early};
 use crate::model::state::{ConnectionState, DiskState, StateWord};
 use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX};
 
 /// The verify state that only the target needs.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Target {
+pub(super) struct Target {
     /// The first request has come.
     has_begun: bool,
     /// The ping sent when the source finished. Its ack shows that no more results will come.
-    ending: Option<u64>,
+    final_ping: Option<u64>,
 }
 
-impl Resource {
-    /// Sets up the target's state after this node has agreed to a verify.
-    pub(in crate::replica) fn become_verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let blocks = self.blocks_of_volume(volume);
-        let side = Side::Target(Target::default());
-        self.peers[peer].volumes[volume].verify.running = Some(Verify::new(self.out.now, 0..blocks, side));
-    }
-
-    fn verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Option<&mut Target> {
-        self.peers[peer].volumes[volume].verify.running.as_mut().and_then(Verify::target)
-    }
-
+impl PeerVolumeVerify {
     /// Whether this node is the target of a verify whose first request has arrived.
-    pub(in crate::replica) fn is_answering_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.verify_target(volume, peer).is_some_and(|target| target.has_begun)
+    pub(in crate::replica) fn has_served_request(&self) -> bool {
+        matches!(self.running, Some(Verify { side: Side::Target(Target { has_begun: true, .. }), .. }))
+    }
+
+    /// The ping after whose ack no results are in flight, so that the target's verify is finished.
+    pub(in crate::replica) fn final_ping(&self) -> Option<u64> {
+        match &self.running.as_ref()?.side {
+            Side::Source(_) => None,
+            Side::Target(target) => target.final_ping,
+        }
+    }
+}
+
+impl Verifier<'_> {
+    /// Sets up the target's state after this node has agreed to a verify.
+    pub(in crate::replica) fn start_target(&mut self, context: &Context<'_>) {
+        let side = Side::Target(Target::default());
+        self.state.running = Some(Verify::new(context.out.now, 0..context.disk.blocks(), side));
+    }
+
+    fn target(&mut self) -> Option<&mut Target> {
+        self.state.running.as_mut().and_then(Verify::target)
     }
 
     /// Handles the source's request for a digest.
-    pub(in crate::replica) fn on_verify_request(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        request: BlockRequest,
-    ) {
+    pub(in crate::replica) fn on_request(&mut self, context: &mut Context<'_>, request: BlockRequest) -> Outcome {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
-        if range.end().0 > self.volumes[volume].device_sectors
-            || request.bytes > REQUEST_BYTES_MAX
-            || range.sectors == 0
-        {
-            let reason = format!("a verify request for {range}, beyond the device or above 1 MiB");
-            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+        if range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX || range.sectors == 0 {
+            return Outcome::ProtocolError(format!("a verify request for {range}, beyond the device or above 1 MiB"));
         }
-        let is_current = self.volumes[volume].disk_state == DiskState::UpToDate;
-        let Some(target) = self.verify_target(volume, peer).filter(|_| is_current) else {
-            let ack = self.block_ack(volume, peer, range, request.block_id);
-            return self.send(peer, Stream::Meta, volume, &Packet::NegResyncDataReply(ack));
+        let Some(target) = self.target().filter(|_| context.disk.state == DiskState::UpToDate) else {
+            let ack = context.sender.block_ack(range, request.block_id);
+            context.sender.send(context.out, Stream::Meta, &Packet::NegResyncDataReply(ack));
+            return Outcome::Continue;
         };
-        if !std::mem::replace(&mut target.has_begun, true) && self.version(peer) >= 90 {
-            let (blocks, now) = (self.blocks_of_volume(volume), self.out.now);
-            let side = Side::Target(Target { has_begun: true, ending: None });
-            let verify = Verify::new(now, range.start.block().0..blocks, side);
-            self.peers[peer].volumes[volume].verify.running = Some(verify);
+        if !std::mem::replace(&mut target.has_begun, true) && context.facts.version >= 90 {
+            let side = Side::Target(Target { has_begun: true, final_ping: None });
+            self.state.running = Some(Verify::new(context.out.now, range.start.block().0..context.disk.blocks(), side));
         }
-        self.begin_answer(volume, peer, range);
+        self.begin_reply(context, range);
+        Outcome::Continue
     }
 
     /// Handles the source's result for a compared range.
-    pub(in crate::replica) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(in crate::replica) fn on_result(&mut self, context: &mut Context<'_>, ack: &BlockAck) -> Outcome {
         let range = SectorRange::from_bytes(ack.sector, u64::from(ack.bytes));
         let verdict = match ack.block_id {
             BlockId::IN_SYNC => Verdict::Same,
             BlockId::OUT_OF_SYNC => Verdict::Differs,
-            other => {
-                let reason = format!("invalid verify result {:#x}", other.to_u64());
-                return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
-            }
+            other => return Outcome::ProtocolError(format!("invalid verify result {:#x}", other.to_u64())),
         };
-        if range.end().0 > self.volumes[volume].device_sectors || ack.bytes > REQUEST_BYTES_MAX {
-            let reason = format!("a verify result for {range}, beyond the device or above 1 MiB");
-            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+        if range.end().0 > context.disk.sectors || ack.bytes > REQUEST_BYTES_MAX {
+            return Outcome::ProtocolError(format!("a verify result for {range}, beyond the device or above 1 MiB"));
         }
-        if self.verify_target(volume, peer).is_none() {
+        if self.target().is_none() {
             // This node has already left the verify, but the result is still valid.
             if verdict == Verdict::Differs {
-                self.set_bits(volume, peer, range);
-                self.doubt_backups(volume, Some(range));
-                self.note_difference(volume);
+                differences::mark(context, range);
             }
-            return;
+            return Outcome::Continue;
         }
-        self.judge(volume, peer, range, verdict);
-        if self.peers[peer].volumes[volume].verify.running.as_ref().is_some_and(|verify| verify.left() == 0) {
-            self.finish_verify(volume, peer);
-        }
+        self.record_verdict(context, range, verdict);
+        let is_done = self.state.running.as_ref().is_some_and(|verify| verify.left() == 0);
+        if is_done { self.finish(context) } else { Outcome::Continue }
     }
 
     /// Starts ending the verify if the source's P_STATE says Connected, after which it requests nothing more.
-    pub(in crate::replica) fn consider_end_of_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
-        let is_over = word.conn() == ConnectionState::Connected.number() && self.may_stop_early(peer);
+    pub(in crate::replica) fn on_peer_state(&mut self, context: &mut Context<'_>, state: StateWord) {
+        let is_over = state.conn() == ConnectionState::Connected.number() && may_stop_early(context.facts.version);
         // A state sent before the source got the agreement must not end a verify that has not begun.
-        let is_waited_for = |target: &mut Target| target.has_begun && target.ending.is_none();
-        if is_over && self.verify_target(volume, peer).is_some_and(is_waited_for) {
-            let ping = self.numbered_ping(peer);
-            if let Some(target) = self.verify_target(volume, peer) {
-                target.ending = Some(ping);
-            }
-        }
-    }
-
-    /// Finishes a verify whose final ping is acknowledged, so that no results are in flight.
-    pub(in crate::replica) fn on_ping_ack_for_verify(&mut self, peer: PeerIndex) {
-        for volume in self.volumes.indices() {
-            let ending = self.verify_target(volume, peer).and_then(|target| target.ending);
-            if ending.is_some_and(|ping| self.is_answered(peer, ping)) {
-                self.finish_verify(volume, peer);
-            }
+        if let Some(target) = self.target().filter(|target| is_over && target.has_begun && target.final_ping.is_none())
+        {
+            target.final_ping = Some(context.sender.numbered_ping(context.out));
         }
     }
 }

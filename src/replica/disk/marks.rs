@@ -1,0 +1,79 @@
+//! Sets, clears and lists the out-of-sync bits of a volume. Without an attached disk there are none.
+
+use std::ops::Range;
+
+use super::attached::Disk;
+use super::io::LocalDisk;
+use crate::model::ids::NodeId;
+use crate::model::units::{BlockIndex, SECTOR_BYTES, SectorRange};
+
+impl Disk {
+    /// The runs of blocks that are out of sync with a peer, from block `from` on.
+    pub(in crate::replica) fn marked_ranges(&self, peer: NodeId, mut from: u64) -> impl Iterator<Item = Range<u64>> {
+        let (slot, blocks) = (self.slot(peer.index()), self.bitmap.blocks());
+        std::iter::from_fn(move || {
+            let first = (from < blocks).then(|| self.bitmap.next_set(slot, BlockIndex(from)))??;
+            from = self.bitmap.next_clear(slot, first).map_or(blocks, |end| end.0);
+            Some(first.0..from)
+        })
+    }
+
+    /// The number of blocks out of sync with a peer.
+    pub(in crate::replica) fn bits_left(&self, peer: NodeId) -> u64 {
+        self.bitmap.count(self.slot(peer.index()))
+    }
+}
+
+impl LocalDisk<'_> {
+    /// The number of blocks out of sync with a peer.
+    pub(in crate::replica) fn bits_left(&self, peer: NodeId) -> u64 {
+        self.attached.as_ref().map_or(0, |disk| disk.bits_left(peer))
+    }
+
+    /// The runs of blocks that are out of sync with a peer, from block `from` on.
+    pub(in crate::replica) fn marked_ranges(&self, peer: NodeId, from: u64) -> impl Iterator<Item = Range<u64>> {
+        self.attached.iter().flat_map(move |disk| disk.marked_ranges(peer, from))
+    }
+
+    /// Marks every block that the range touches as out of sync with one peer.
+    pub(in crate::replica) fn set_bits(&mut self, peer: NodeId, range: SectorRange) {
+        if let Some(disk) = self.attached {
+            let (first, end) = range.blocks_touched();
+            disk.bitmap.set_range(disk.slot(peer.index()), first, end);
+        }
+    }
+
+    /// Marks the whole volume out of sync, for a full resync without a bitmap exchange.
+    pub(in crate::replica) fn set_all_bits(&mut self, peer: NodeId) {
+        self.mark_in_checkpoints(None);
+        if let Some(disk) = self.attached {
+            disk.bitmap.set_all(disk.slot(peer.index()));
+        }
+    }
+
+    /// Marks a range out of sync in every bitmap slot, including unassigned ones. Returns the number of newly set bits.
+    pub(in crate::replica) fn set_bits_in_all_slots(&mut self, range: SectorRange) -> u64 {
+        let Some(disk) = self.attached else { return 0 };
+        let total = |disk: &Disk| (0..disk.bitmap.slots()).map(|slot| disk.bitmap.count(slot)).sum::<u64>();
+        let (before, (first, end)) = (total(disk), range.blocks_touched());
+        disk.bitmap.set_everywhere(first, end, None);
+        total(disk) - before
+    }
+
+    /// Clears the bits of all blocks that an in-sync range covers completely. Returns the number of bits left, which a
+    /// running resync must record as its progress.
+    #[must_use]
+    pub(in crate::replica) fn clear_bits(&mut self, peer: NodeId, range: SectorRange) -> Option<u64> {
+        let disk = self.attached.as_mut()?;
+        let (first, end) = range.blocks_covered(self.sectors);
+        disk.bitmap.clear_range(disk.slot(peer.index()), first, end);
+        Some(disk.bits_left(peer))
+    }
+
+    /// Marks a range (`None`: everything) as changed in all checkpoints. The disks may differ there without any write,
+    /// and the last backup may be from the bad disk.
+    pub(in crate::replica) fn mark_in_checkpoints(&mut self, range: Option<SectorRange>) {
+        let all = 0..self.sectors * SECTOR_BYTES;
+        self.checkpoints.mark(&range.map_or(all, |range| range.start.byte()..range.end().byte()));
+    }
+}

@@ -1,0 +1,188 @@
+//! The services as methods of the resource, for the coordinating code, and the routing of disk completions.
+
+use bytes::Bytes;
+
+use crate::model::ids::{Ticket, VolumeNumber};
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+use crate::replica::action::DiskOperation;
+use crate::replica::disk::io::{LocalDisk, Pending};
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::range_locks::RangeLocks;
+use crate::replica::request::conflicts::Held;
+use crate::replica::volume::Owner;
+use crate::wire::extension::Extension;
+use crate::wire::framing::Stream;
+use crate::wire::packet::{BlockAck, BlockId, Packet};
+
+impl Resource {
+    /// Queues a packet for a volume on the given stream.
+    pub(in crate::replica) fn send(&mut self, peer: PeerIndex, stream: Stream, volume: VolumeIndex, packet: &Packet) {
+        let number = self.volumes.get(volume).map_or(VolumeNumber(0), |volume| volume.settings.number);
+        let Some(link) = self.peers[peer].link_mut() else { return };
+        link.send(&mut self.out, stream, number, packet);
+        self.regulate(peer);
+    }
+
+    /// Queues a packet that belongs to the connection rather than to a volume.
+    pub(in crate::replica) fn send_connection(&mut self, peer: PeerIndex, stream: Stream, packet: &Packet) {
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.send_connection(&mut self.out, stream, packet);
+        }
+    }
+
+    pub(in crate::replica) fn send_extension(&mut self, volume: VolumeIndex, peer: PeerIndex, message: &Extension) {
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.send_extension(&mut self.out, self.volumes[volume].settings.number, message);
+        }
+    }
+
+    /// Sends a ping and returns its number, for [`Self::is_answered`]. Returns 0 without a link.
+    pub(in crate::replica) fn numbered_ping(&mut self, peer: PeerIndex) -> u64 {
+        self.peers[peer].link_mut().map_or(0, |link| link.numbered_ping(&mut self.out))
+    }
+
+    pub(in crate::replica) fn block_ack(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        range: SectorRange,
+        block_id: BlockId,
+    ) -> BlockAck {
+        self.peers[peer].volumes[volume].connection.block_ack(range, block_id)
+    }
+
+    #[inline]
+    fn range_locks(&mut self, volume: VolumeIndex) -> RangeLocks<'_> {
+        self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).locks
+    }
+
+    pub(in crate::replica) fn release_interval(&mut self, volume: VolumeIndex, held: Held) {
+        self.range_locks(volume).release(held);
+    }
+
+    /// True if the owner has been granted its range and waits in `ready`.
+    pub(in crate::replica) fn is_ready_to_run(&mut self, volume: VolumeIndex, owner: Owner) -> bool {
+        self.range_locks(volume).is_ready(owner)
+    }
+
+    #[inline]
+    pub(in crate::replica) fn local_disk(&mut self, volume: VolumeIndex) -> LocalDisk<'_> {
+        self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk
+    }
+
+    /// The number of blocks out of sync with a peer.
+    pub(in crate::replica) fn bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
+        self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.bits_left(self.peers[peer].settings.node_id))
+    }
+
+    pub(in crate::replica) fn set_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+        let node = self.peers[peer].settings.node_id;
+        self.local_disk(volume).set_bits(node, range);
+    }
+
+    pub(in crate::replica) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let node = self.peers[peer].settings.node_id;
+        self.local_disk(volume).set_all_bits(node);
+    }
+
+    /// Clears the bits of an in-sync range, and records the progress of a running resync.
+    pub(in crate::replica) fn clear_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+        let node = self.peers[peer].settings.node_id;
+        if let Some(left) = self.local_disk(volume).clear_bits(node, range) {
+            self.peers[peer].volumes[volume].resync.note_progress(self.out.now, left);
+        }
+    }
+
+    /// Submits a disk operation; see [`LocalDisk::submit`].
+    pub(in crate::replica) fn disk_operation(
+        &mut self,
+        volume: VolumeIndex,
+        pending: Pending,
+        operation: DiskOperation,
+    ) {
+        let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        parts.disk.submit(&mut self.out, parts.snapshots, pending, operation);
+    }
+
+    /// Issues a disk operation that was held back; see [`LocalDisk::issue`].
+    pub(in crate::replica) fn issue_disk_operation(
+        &mut self,
+        volume: VolumeIndex,
+        ticket: Ticket,
+        operation: DiskOperation,
+    ) {
+        let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        parts.disk.issue(&mut self.out, ticket, operation);
+    }
+
+    pub(in crate::replica) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
+        let pending = self.pending.remove(ticket.0 as usize).pending;
+        let volume = self.volume_of_pending(&pending);
+        self.local_disk(volume).complete(result.is_err());
+        self.conclude(pending, result);
+        self.release_if_drained(volume);
+    }
+
+    /// Passes a disk operation's result to the code that issued it.
+    pub(in crate::replica) fn conclude(&mut self, pending: Pending, result: Result<Bytes, DiskError>) {
+        let done = result.as_ref().map(|_| ()).map_err(Clone::clone);
+        match pending {
+            Pending::Attach(volume) => self.on_attach_io(volume, result),
+            Pending::Superblock(volume) => self.on_metadata(volume, done, Self::on_superblock_written),
+            Pending::ActivityRecord(volume) => self.on_metadata(volume, done, Self::on_record_written),
+            Pending::Move(volume) => self.on_move_io(volume, result),
+            Pending::CleanClose(volume) => self.on_metadata(volume, done, Self::on_log_emptied),
+            Pending::BitmapPages(volume, pages) => {
+                self.on_metadata(volume, done, |resource, volume| resource.on_pages_written(volume, &pages));
+            }
+            Pending::LocalWrite(write) => self.on_local_write(write, done),
+            Pending::LocalFlush(volume, flush) => self.on_local_flush(volume, flush, done),
+            Pending::LocalRead(key) => self.on_local_read(key, result),
+            Pending::PeerWrite(write) => self.on_peer_written(write, done),
+            Pending::EpochFlush(volume, peer) => self.on_epoch_flushed(volume, peer, done),
+            Pending::ContestFlush(write) => self.on_contest_flushed(write, done),
+            Pending::PeerRead(read) => self.on_peer_read(read, result),
+            Pending::SourceRead(read) => self.on_source_read(read, result),
+            Pending::TargetWrite(write) => self.on_target_written(write, done),
+            Pending::TargetChecksum(volume, number, first) => self.on_target_checksum(volume, number, first, result),
+            Pending::TargetFlush(volume, peer, number) => self.on_target_flushed(volume, peer, number, done),
+            Pending::Comparison(key) => self.on_comparison_read(key, result),
+            Pending::Repair(key) => self.on_repair_io(key, result),
+            Pending::SnapshotRead { volume, number, first, end } => {
+                self.on_snapshot_read(volume, number, (first, end), result);
+            }
+            Pending::SnapshotFlush(volume, number) => self.on_snapshot_flushed(volume, number, done),
+            Pending::UndoRead(read, range) => self.on_undo_disk_read(read, range, result),
+            Pending::Abandoned(_) => {}
+        }
+    }
+
+    pub(in crate::replica) fn volume_of_pending(&self, pending: &Pending) -> VolumeIndex {
+        match pending {
+            Pending::Attach(volume)
+            | Pending::Superblock(volume)
+            | Pending::BitmapPages(volume, _)
+            | Pending::ActivityRecord(volume)
+            | Pending::CleanClose(volume)
+            | Pending::Move(volume)
+            | Pending::LocalFlush(volume, _)
+            | Pending::EpochFlush(volume, _)
+            | Pending::Abandoned(volume)
+            | Pending::TargetChecksum(volume, ..)
+            | Pending::TargetFlush(volume, ..)
+            | Pending::SnapshotRead { volume, .. }
+            | Pending::SnapshotFlush(volume, _) => *volume,
+            Pending::UndoRead(read, _) => self.split_brain.undo_reads[*read].volume,
+            Pending::LocalWrite(write) => self.requests.writes[*write].volume,
+            Pending::LocalRead(key) => self.read_volume(*key),
+            Pending::PeerWrite(write) | Pending::ContestFlush(write) => self.peer_write_volume(*write),
+            Pending::PeerRead(read) => self.peer_read_volume(*read),
+            Pending::SourceRead(read) => self.source_read_volume(*read),
+            Pending::TargetWrite(write) => self.target_write_volume(*write),
+            Pending::Comparison(key) => self.verify.comparison_volume(*key),
+            Pending::Repair(key) => self.verify.run_volume(*key),
+        }
+    }
+}

@@ -1,0 +1,379 @@
+//! Calls online verify and repair, and routes their outcomes.
+
+use bytes::Bytes;
+
+use crate::control::refusal::StateRefusal;
+use crate::generation;
+use crate::metadata::disk_record::DifferenceState;
+use crate::model::ids::CommandId;
+use crate::model::state::{ConnectionState, StateWord};
+use crate::model::time::Instant;
+use crate::model::units::{Sector, SectorRange};
+use crate::replica::Resource;
+use crate::replica::action::Action;
+use crate::replica::admin::handler::Handler;
+use crate::replica::disk::error::Attempt;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::split_brain::snapshot::Online;
+use crate::replica::state::peer_request::Agreement;
+use crate::replica::state::{Origin, View};
+use crate::replica::verify::context::{Context, Facts, Outcome};
+use crate::replica::verify::differences::{self, DifferenceRequest, Differences};
+use crate::replica::verify::repair::Repairer;
+use crate::replica::verify::state::{PeerVolumeVerify, VerifyState, VolumeVerify};
+use crate::replica::verify::{ComparisonKey, RunKey, Verifier, VerifyRange};
+use crate::wire::extension::RepairStep;
+use crate::wire::packet::{BlockAck, BlockRequest};
+
+/// The contexts and outcomes.
+impl Resource {
+    fn verify_facts(&self, volume: VolumeIndex, peer: PeerIndex) -> Facts {
+        Facts {
+            view: self.view(volume, peer),
+            version: self.version(peer),
+            has_extension: self.has_extension(peer),
+            is_resizing: self.volumes[volume].backing.size_change.is_some(),
+            is_to_sync_added: self.is_to_sync_added(volume, peer),
+        }
+    }
+
+    fn verify_parts(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+    ) -> (&mut VerifyState, &mut VolumeVerify, &mut PeerVolumeVerify, Context<'_>) {
+        let (facts, must_throttle) = (self.verify_facts(volume, peer), self.must_throttle(peer));
+        let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
+        let context = Context {
+            out: &mut self.out,
+            disk: local.disk,
+            locks: local.locks,
+            sender: remote.sender,
+            random: &mut self.random,
+            snapshots: local.snapshots,
+            receiver: remote.receiver,
+            resync: remote.resync,
+            counters: remote.counters,
+            resource_name: &self.settings.name,
+            peer,
+            peer_settings: remote.settings,
+            facts,
+        };
+        (&mut self.verify, local.verify, remote.verify, context)
+    }
+
+    fn with_verifier<T>(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        call: impl FnOnce(&mut Verifier<'_>, &mut Context<'_>) -> T,
+    ) -> T {
+        let (all, of_volume, of_peer, mut context) = self.verify_parts(volume, peer);
+        call(&mut Verifier::new(all, of_volume, of_peer), &mut context)
+    }
+
+    fn with_repairer<T>(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        call: impl FnOnce(&mut Repairer<'_>, &mut Context<'_>) -> T,
+    ) -> T {
+        let (all, of_volume, _, mut context) = self.verify_parts(volume, peer);
+        call(&mut Repairer::new(all, of_volume), &mut context)
+    }
+
+    /// Calls the verifier and routes its outcome.
+    fn run_verifier(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        call: impl FnOnce(&mut Verifier<'_>, &mut Context<'_>) -> Outcome,
+    ) {
+        let outcome = self.with_verifier(volume, peer, call);
+        self.route_verify(volume, peer, outcome);
+    }
+
+    fn route_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
+        match outcome {
+            Outcome::Continue => {}
+            Outcome::Finished { has_differences } => {
+                if has_differences {
+                    self.run_handler(Handler::OutOfSync, Some(volume), Some(peer));
+                }
+                self.change_fact(volume, peer, View { conn: ConnectionState::Connected, ..self.view(volume, peer) });
+            }
+            Outcome::NeedsSnapshot => self.begin_online_snapshot(volume, peer, Online::Repair),
+            Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+        }
+    }
+}
+
+/// Verify.
+impl Resource {
+    /// Handles the `verify` command: starts a verify, or changes the end of the running one.
+    pub(in crate::replica) fn verify(&mut self, id: CommandId, volume: VolumeIndex, range: VerifyRange) {
+        let Some(peer) = self.sole_peer() else { return self.answer(id, Err(StateRefusal::NoNetConfig.into())) };
+        match self.with_verifier(volume, peer, |verifier, context| verifier.on_command(context, range)) {
+            Err(refusal) => self.answer(id, Err(refusal)),
+            Ok(None) => self.ask_connection(volume, peer, ConnectionState::VerifyS, Agreement::Verify(id, range)),
+            Ok(Some(outcome)) => {
+                self.route_verify(volume, peer, outcome);
+                self.answer(id, Ok(()));
+            }
+        }
+    }
+
+    pub(in crate::replica) fn refusal_of_verify(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
+        self.verify_facts(volume, peer).verify_refusal(&self.peers[peer].settings)
+    }
+
+    /// Starts the verify once the peer has agreed.
+    pub(in crate::replica) fn begin_verify(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        range: VerifyRange,
+    ) -> Result<(), StateRefusal> {
+        if let Some(refusal) = self.refusal_of_verify(volume, peer) {
+            // The state changed while the request was pending. The peer has been or will be notified.
+            return Err(refusal);
+        }
+        self.change(volume, peer, View { conn: ConnectionState::VerifyS, ..self.view(volume, peer) }, Origin::Wish)?;
+        let rate = self.resync_settings(volume, peer);
+        self.run_verifier(volume, peer, |verifier, context| verifier.start_source(context, range, rate));
+        Ok(())
+    }
+
+    pub(in crate::replica) fn become_verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        self.with_verifier(volume, peer, |verifier, context| verifier.start_target(context));
+    }
+
+    pub(in crate::replica) fn leave_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        self.with_verifier(volume, peer, |verifier, context| verifier.abort(context));
+    }
+
+    pub(in crate::replica) fn on_verify_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        self.run_verifier(volume, peer, |verifier, context| verifier.on_tick(context));
+    }
+
+    pub(in crate::replica) fn on_verify_request(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        request: BlockRequest,
+    ) {
+        self.run_verifier(volume, peer, |verifier, context| verifier.on_request(context, request));
+    }
+
+    pub(in crate::replica) fn on_verify_reply(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        request: BlockRequest,
+        digest: Bytes,
+    ) {
+        let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
+        self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, Some(digest)));
+    }
+
+    pub(in crate::replica) fn on_verify_refused(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: Sector,
+        bytes: u32,
+    ) {
+        let range = SectorRange::from_bytes(sector, u64::from(bytes));
+        self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, None));
+    }
+
+    pub(in crate::replica) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+        self.run_verifier(volume, peer, |verifier, context| verifier.on_result(context, ack));
+    }
+
+    pub(in crate::replica) fn consider_end_of_verify(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        state: StateWord,
+    ) {
+        self.with_verifier(volume, peer, |verifier, context| verifier.on_peer_state(context, state));
+    }
+
+    /// Finishes a verify whose final ping is acknowledged, so that no results are in flight.
+    pub(in crate::replica) fn on_ping_ack_for_verify(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
+            if self.peers[peer].volumes[volume].verify.final_ping().is_some_and(|ping| self.is_answered(peer, ping)) {
+                self.run_verifier(volume, peer, |verifier, context| verifier.finish(context));
+            }
+        }
+    }
+
+    pub(in crate::replica) fn continue_comparison(&mut self, key: ComparisonKey) {
+        let (volume, peer) = (self.verify.comparison_volume(key), self.verify.comparison_peer(key));
+        self.with_verifier(volume, peer, |verifier, context| verifier.continue_comparison(context, key));
+    }
+
+    pub(in crate::replica) fn on_comparison_read(&mut self, key: ComparisonKey, result: Result<Bytes, DiskError>) {
+        let (volume, peer) = (self.verify.comparison_volume(key), self.verify.comparison_peer(key));
+        self.run_verifier(volume, peer, |verifier, context| verifier.on_read(context, key, result.as_ref().ok()));
+        if let Err(error) = result {
+            self.on_data_error(volume, &error, Attempt::Read);
+        }
+    }
+}
+
+/// Repair.
+impl Resource {
+    pub(in crate::replica) fn on_repair_step(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        id: u64,
+        step: RepairStep,
+    ) {
+        let outcome = self.with_repairer(volume, peer, |repairer, context| repairer.on_step(context, id, step));
+        self.route_verify(volume, peer, outcome);
+    }
+
+    pub(in crate::replica) fn on_repair_snapshot(&mut self, volume: VolumeIndex, result: Result<(), &str>) {
+        if let Some(peer) = self.volumes[volume].verify.repair_peer() {
+            self.with_repairer(volume, peer, |repairer, context| repairer.on_snapshot(context, result));
+        }
+    }
+
+    pub(in crate::replica) fn settle_repair(&mut self, volume: VolumeIndex) {
+        if let Some(peer) = self.volumes[volume].verify.repair_peer() {
+            self.with_repairer(volume, peer, |repairer, context| repairer.settle(context));
+        }
+    }
+
+    pub(in crate::replica) fn continue_repair_run(&mut self, key: RunKey) {
+        let (volume, peer) = (self.verify.run_volume(key), self.verify.run_peer(key));
+        self.with_repairer(volume, peer, |repairer, context| repairer.continue_run(context, key));
+    }
+
+    pub(in crate::replica) fn on_repair_io(&mut self, key: RunKey, result: Result<Bytes, DiskError>) {
+        let (volume, peer) = (self.verify.run_volume(key), self.verify.run_peer(key));
+        let done = self.with_repairer(volume, peer, |repairer, context| repairer.on_disk(context, key, result));
+        if let Err((error, attempt)) = done {
+            self.on_data_error(volume, &error, attempt);
+        }
+    }
+}
+
+/// Differences.
+impl Resource {
+    /// Takes a request, as [`Resource::handle`] takes an event.
+    pub fn handle_difference_request(
+        &mut self,
+        now: Instant,
+        id: CommandId,
+        volume: usize,
+        request: DifferenceRequest,
+        actions: &mut Vec<Action>,
+    ) {
+        let volume = VolumeIndex(volume);
+        self.out.now = now;
+        std::mem::swap(&mut self.out.actions, actions);
+        match (self.sole_peer(), request) {
+            (None, _) => self.answer(id, Err(StateRefusal::NoNetConfig.into())),
+            (Some(_), DifferenceRequest::WaitForVerify) => self.volumes[volume].verify.add_waiter(id),
+            (Some(peer), DifferenceRequest::Inspect) => {
+                self.with_repairer(volume, peer, |repairer, context| repairer.begin_inspection(context, id));
+            }
+            (Some(peer), DifferenceRequest::Repair { from_peer, keeps_undo }) => {
+                self.with_repairer(volume, peer, |repairer, context| {
+                    repairer.begin_repair(context, id, from_peer, keeps_undo)
+                });
+            }
+        }
+        self.settle();
+        std::mem::swap(&mut self.out.actions, actions);
+    }
+
+    /// The differences of a volume, with at most `ranges_max` ranges. `None` unless both copies are connected and up to date: the
+    /// bitmap then also marks ordinary writes that the peer lacks.
+    #[must_use]
+    pub fn differences(&self, volume: usize, ranges_max: usize) -> Option<Differences> {
+        let volume = VolumeIndex(volume);
+        let peer = self.peers.indices().find(|peer| self.verify_facts(volume, *peer).are_both_current())?;
+        Some(differences::list(&self.volumes[volume], self.peers[peer].settings.node_id, ranges_max))
+    }
+
+    /// The size of the differences of all volumes. `None` while it is changing or unknown: during a verify, a repair or a
+    /// resync, or without the peer.
+    pub(crate) fn settled_difference_bytes(&self) -> Option<u64> {
+        let marked = self.volumes.indices().filter(|volume| self.difference_state(*volume) != DifferenceState::None);
+        marked
+            .map(|volume| {
+                let is_verifying = self.peers.iter().any(|peer| peer.volumes[volume].verify.is_running());
+                let is_settled = !is_verifying && self.volumes[volume].verify.repair_peer().is_none();
+                self.differences(volume.0, 0).filter(|_| is_settled).map(|differences| differences.bytes)
+            })
+            .sum()
+    }
+
+    pub(in crate::replica) fn difference_state(&self, volume: VolumeIndex) -> DifferenceState {
+        self.volumes[volume].record.record().differences
+    }
+
+    pub(in crate::replica) fn note_differences_kept(&mut self, volume: VolumeIndex) {
+        let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        differences::record_kept(&mut self.out, &mut parts.disk);
+    }
+
+    /// Records the differences of a disk that was attached without a disk record.
+    pub(in crate::replica) fn infer_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let found = self.own_tuple(volume, peer).zip(self.superblock(volume.0));
+        if found.is_some_and(|(own, superblock)| differences::has_marks_of_verify(&own, superblock)) {
+            let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+            differences::record_found(&mut self.out, &mut parts.disk);
+        }
+    }
+
+    /// Whether a resync onto this disk has to make a snapshot first.
+    fn must_keep_differences(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        let peer_has_differences = self.peers[peer].volumes[volume].handshake.records.peer_has_differences();
+        differences::needs_snapshot(&self.volumes[volume], self.view(volume, peer).conn, peer_has_differences)
+            && !self.peers[peer].split_brain.without_undo
+    }
+
+    /// Applies the handshake's decision: the target of a resync saves its differing blocks before it sends its bitmap.
+    pub(in crate::replica) fn plan_snapshot_of_differences(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        outcome: generation::Outcome,
+    ) {
+        let must_keep =
+            matches!(outcome, generation::Outcome::Target { .. }) && self.must_keep_differences(volume, peer);
+        let state = &mut self.peers[peer].volumes[volume].split_brain;
+        state.snapshot_is_for_differences = must_keep && !state.needs_snapshot;
+        state.needs_snapshot |= must_keep;
+    }
+
+    /// For a resync that begins without a bitmap exchange: true if it has to wait for a snapshot.
+    pub(in crate::replica) fn awaits_snapshot_of_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        if self.volumes[volume].snapshots.is_making(Online::Resync) {
+            return true;
+        }
+        let must_keep = self.must_keep_differences(volume, peer);
+        if must_keep {
+            self.begin_online_snapshot(volume, peer, Online::Resync);
+        }
+        must_keep
+    }
+
+    pub(in crate::replica) fn settle_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        if self.difference_state(volume) != DifferenceState::None {
+            let (_, of_volume, _, mut context) = self.verify_parts(volume, peer);
+            differences::update_record(&mut context, of_volume.repair_peer().is_some());
+        }
+        if self.volumes[volume].verify.has_waiters() {
+            self.with_verifier(volume, peer, |verifier, context| verifier.reply_to_waiters(context));
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! What verify and repair borrow from the resource for one call, and what they ask it to do afterwards.
+
+use super::is_verify;
+use crate::control::refusal::StateRefusal;
+use crate::model::state::{ConnectionState, DiskState};
+use crate::replica::connection::sender::Sender;
+use crate::replica::disk::io::LocalDisk;
+use crate::replica::index::PeerIndex;
+use crate::replica::output::Output;
+use crate::replica::peer::PeerCounters;
+use crate::replica::random::Random;
+use crate::replica::range_locks::RangeLocks;
+use crate::replica::receiver::state::PeerReceiver;
+use crate::replica::resync::state::PeerVolumeResync;
+use crate::replica::settings::PeerSettings;
+use crate::replica::split_brain::snapshot::Snapshots;
+use crate::replica::state::View;
+use crate::wire::auth::Hash;
+
+/// The first protocol version whose P_SYNC_PARAM carries `verify-alg`.
+const VERSION_MIN: u32 = 88;
+
+/// The services and facts for one volume with one peer.
+#[derive(Debug)]
+pub(in crate::replica) struct Context<'a> {
+    pub(in crate::replica) out: &'a mut Output,
+    pub(in crate::replica) disk: LocalDisk<'a>,
+    pub(in crate::replica) locks: RangeLocks<'a>,
+    pub(in crate::replica) sender: Sender<'a>,
+    pub(in crate::replica) random: &'a mut Random,
+    /// Saves the blocks that a repair overwrites.
+    pub(in crate::replica) snapshots: &'a mut Snapshots,
+    /// Limits the bytes that are being read for the peer, which include the blocks of a verify.
+    pub(in crate::replica) receiver: &'a mut PeerReceiver,
+    /// Is notified of the bits that a repair clears.
+    pub(in crate::replica) resync: &'a mut PeerVolumeResync,
+    pub(in crate::replica) counters: &'a mut PeerCounters,
+    pub(in crate::replica) resource_name: &'a str,
+    pub(in crate::replica) peer: PeerIndex,
+    pub(in crate::replica) peer_settings: &'a PeerSettings,
+    pub(in crate::replica) facts: Facts,
+}
+
+/// A copy of the state that decides whether a verify or a repair may run.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Facts {
+    pub(in crate::replica) view: View,
+    /// The negotiated protocol version.
+    pub(in crate::replica) version: u32,
+    /// True if the peer understands shimai's extension packet.
+    pub(in crate::replica) has_extension: bool,
+    /// True while a size change is not durable.
+    pub(in crate::replica) is_resizing: bool,
+    /// True if a resync of added space is about to start.
+    pub(in crate::replica) is_to_sync_added: bool,
+}
+
+impl Facts {
+    /// The digest that both nodes have agreed on; `None` without one, or if it is unknown. Two shimai nodes use SHA-256
+    /// if none is configured.
+    pub(super) fn algorithm(&self, peer: &PeerSettings) -> Option<Hash> {
+        let name = peer.verify_alg.as_str();
+        Hash::from_name(if name.is_empty() && self.has_extension { "sha256" } else { name })
+    }
+
+    /// Why a verify cannot start, if so. The state rules alone would treat an old disk as current, or silently stay
+    /// Connected.
+    pub(in crate::replica) fn verify_refusal(&self, peer: &PeerSettings) -> Option<StateRefusal> {
+        use StateRefusal as R;
+        let view = self.view;
+        let rows = [
+            (view.conn < ConnectionState::Connected, R::NeedConnection),
+            (view.disk < DiskState::Inconsistent, R::NoLocalDisk),
+            (view.pdsk < DiskState::Inconsistent, R::NoRemoteDisk),
+            (self.algorithm(peer).is_none(), R::NoVerifyAlg),
+            (self.version < VERSION_MIN, R::NotSupported),
+            (view.conn > ConnectionState::Connected || self.is_to_sync_added, R::ResyncRunning),
+            (view.disk != DiskState::UpToDate || view.pdsk != DiskState::UpToDate, R::NoUpToDateDisk),
+        ];
+        rows.into_iter().find(|(broken, _)| *broken).map(|(_, refusal)| refusal)
+    }
+
+    /// Whether both disks are UpToDate and no resync is due. A verify may be running.
+    pub(in crate::replica) fn are_both_current(&self) -> bool {
+        (self.view.conn == ConnectionState::Connected || is_verify(self.view.conn))
+            && (self.view.disk, self.view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate)
+            && !self.is_resizing
+            && !self.is_to_sync_added
+    }
+}
+
+/// What the resource must do after a call.
+#[derive(Debug)]
+#[must_use]
+pub(in crate::replica) enum Outcome {
+    /// Nothing.
+    Continue,
+    /// The verify has compared its whole range: run `out-of-sync` if blocks differ, and return to Connected.
+    Finished { has_differences: bool },
+    /// Make an undo snapshot of the blocks that the repair will overwrite.
+    NeedsSnapshot,
+    /// Drop the connection for this reason.
+    ProtocolError(String),
+}
